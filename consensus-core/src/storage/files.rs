@@ -67,6 +67,10 @@ impl Files<'_> {
         Ok(Box::new(Uninterrupted(file)))
     }
 
+    pub(super) fn open_direct(self, file: &Path) -> Option<Box<dyn LogFile>> {
+        Some(Box::new(Uninterrupted(self.0.open_direct(file)?)))
+    }
+
     pub(super) fn rename(self, from: &Path, to: &Path) -> io::Result<()> {
         once(|| self.0.rename(from, to))
     }

@@ -5,6 +5,8 @@
 //! its own records.
 
 #[cfg(feature = "wal")]
+mod direct;
+#[cfg(feature = "wal")]
 mod files;
 #[cfg(feature = "wal")]
 pub mod founding;

@@ -115,6 +115,10 @@ pub(crate) struct State {
     locked: BTreeSet<PathBuf>,
     folders: BTreeSet<PathBuf>,
     pub(crate) faults: Faults,
+    /// Files can be opened for direct writes, which are refused unless they are aligned to so many bytes.
+    pub(crate) direct: Option<usize>,
+    /// How many of those it has taken.
+    pub(crate) direct_writes: usize,
     /// The last record that the log acknowledged, kept with the state to be compared with it.
     pub(crate) acknowledged: u64,
     /// Whether the state before each change is kept.
@@ -365,14 +369,20 @@ impl FileSystem for FaultyDisk {
         state.live.insert(file.to_owned(), id);
         state.naming.push(Naming::Create(file.to_owned(), id));
         drop(state);
-        Ok(Box::new(FaultyFile(self.clone(), id)))
+        Ok(Box::new(FaultyFile(self.clone(), id, None)))
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
         state.begin(Operation::Open)?;
         let id = *state.live.get(file).ok_or_else(no_such_file)?;
-        Ok(Box::new(FaultyFile(self.clone(), id)))
+        Ok(Box::new(FaultyFile(self.clone(), id, None)))
+    }
+
+    fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
+        let state = self.state();
+        let (id, alignment) = (*state.live.get(file)?, state.direct?);
+        Some(Box::new(FaultyFile(self.clone(), id, Some(alignment))))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -434,7 +444,8 @@ impl Drop for Lock {
     }
 }
 
-struct FaultyFile(FaultyDisk, usize);
+/// With the alignment that its writes need, if they are direct.
+struct FaultyFile(FaultyDisk, usize, Option<usize>);
 
 impl LogFile for FaultyFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -452,6 +463,13 @@ impl LogFile for FaultyFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let mut state = self.0.state();
+        if let Some(alignment) = self.2 {
+            let numbers = [offset as usize, bytes.len(), bytes.as_ptr().addr()];
+            if numbers.iter().any(|number| number % alignment != 0) {
+                return Err(io::ErrorKind::InvalidInput.into());
+            }
+            state.direct_writes += 1;
+        }
         state.begin(Operation::Write)?;
         state.room(self.1, offset as usize + bytes.len())?;
         let mut taken = bytes.len().min(state.faults.short.unwrap_or(usize::MAX));

@@ -3,6 +3,7 @@
 
 mod again;
 mod busy;
+mod direct;
 mod every_error;
 mod exhaustive;
 mod faults;

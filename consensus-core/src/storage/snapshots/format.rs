@@ -14,7 +14,10 @@ use super::error::{SnapshotError, io_error};
 use crate::{
     ClusterId, Decoder, Field,
     contract::replicated_log::Manifest,
-    storage::wal::{LogFile, write_all},
+    storage::{
+        direct::{Appender, BLOCK},
+        wal::{LogFile, write_all},
+    },
     wire,
 };
 use bytes::Bytes;
@@ -34,8 +37,10 @@ const HEADER: usize = 32;
 const END: u32 = u32::MAX;
 /// Bytes of the end before its manifest.
 const END_HEAD: u64 = 12;
-/// Bytes written at a time.
-const WRITE: usize = 256 << 10;
+/// Bytes read at a time.
+const READ: usize = 256 << 10;
+/// Bytes written at a time. A direct write waits for the disk.
+const WRITE: usize = 1 << 20;
 /// What is dirty and not synced is bounded, or the log beside it would wait for all of it.
 pub(super) const SYNC_EVERY: u64 = 2 << 20;
 
@@ -47,6 +52,7 @@ fn frame_crc(number: u64, length: u32, bytes: &[u8]) -> u32 {
 /// Writes a file from its start, syncing on the way.
 pub(super) struct Writer<'a> {
     file: &'a dyn LogFile,
+    direct: Appender,
     path: &'a Path,
     /// Lengths that the file must not have.
     taken: Vec<u64>,
@@ -56,9 +62,15 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) const fn new(file: &'a dyn LogFile, path: &'a Path, taken: Vec<u64>) -> Self {
+    /// `direct`: the same file for direct writes, if it can be had.
+    pub(super) fn new(
+        (file, direct): (&'a dyn LogFile, Option<Box<dyn LogFile>>),
+        path: &'a Path,
+        taken: Vec<u64>,
+    ) -> Self {
         Self {
             file,
+            direct: Appender::new(direct, &[]),
             path,
             taken,
             buffer: Vec::new(),
@@ -113,6 +125,10 @@ impl<'a> Writer<'a> {
         self.buffer.extend_from_slice(&length.to_le_bytes());
         self.buffer.extend_from_slice(&end);
         self.out()?;
+        // Direct writes have filled the last block.
+        if self.file.length().map_err(io_error("read", path))? > self.at {
+            self.file.set_len(self.at).map_err(io_error("cut", path))?;
+        }
         self.file.sync().map_err(io_error("sync", self.path))?;
         Ok(self.at)
     }
@@ -138,8 +154,14 @@ impl<'a> Writer<'a> {
     }
 
     fn out(&mut self) -> Result<(), SnapshotError> {
-        write_all(self.file, &self.buffer, self.at).map_err(io_error("write", self.path))?;
-        self.at += self.buffer.len() as u64;
+        let (bytes, end) = (&self.buffer[..], self.at + self.buffer.len() as u64);
+        let blocks_end = end.next_multiple_of(BLOCK);
+        let written = match self.direct.append([bytes].into_iter(), self.at, blocks_end) {
+            Ok(false) => write_all(self.file, bytes, self.at),
+            written => written.map(drop),
+        };
+        written.map_err(io_error("write", self.path))?;
+        self.at = end;
         self.buffer.clear();
         self.buffer.shrink_to(WRITE * 2);
         if self.at - self.synced >= SYNC_EVERY {
@@ -278,14 +300,14 @@ impl Scanner {
         if end > self.length {
             return Err(self.damaged(self.at, "it ends too early"));
         }
-        if count >= WRITE {
+        if count >= READ {
             let mut bytes = vec![0; count];
             self.fill(&mut bytes, self.at)?;
             self.at = end;
             return Ok(bytes.into());
         }
         if self.at < self.buffered.start || end > self.buffered.end {
-            let size = (self.length - self.at).min(WRITE as u64) as usize;
+            let size = (self.length - self.at).min(READ as u64) as usize;
             let mut buffer = core::mem::take(&mut self.buffer);
             buffer.resize(size, 0);
             self.fill(&mut buffer, self.at)?;

@@ -309,7 +309,8 @@ impl SnapshotStore {
             path: &path,
             is_whole: false,
         };
-        let written = Writer::new(&*file, &path, taken)
+        let direct = self.files().open_direct(&path);
+        let written = Writer::new((&*file, direct), &path, taken)
             .write(self.cluster, manifest, chunks, &goes_on)
             .and_then(|size| {
                 if !goes_on() {

@@ -56,6 +56,13 @@ pub trait FileSystem: Send + Sync + 'static {
     /// # Errors
     /// The system's.
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>>;
+    /// A file that exists, for writes that bypass the page cache (`O_DIRECT`). Their offsets, lengths and addresses are
+    /// multiples of 4,096, and a [`sync`](LogFile::sync) of the same file, however that was opened, makes them durable. None,
+    /// the default, where that cannot be done.
+    fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
+        let _ = file;
+        None
+    }
     /// Moves a file, over whatever has that name.
     ///
     /// # Errors
@@ -192,6 +199,22 @@ impl FileSystem for RealFileSystem {
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let file = OpenOptions::new().read(true).write(true).open(file)?;
         Ok(Box::new(RealFile(file)))
+    }
+
+    /// Only where the file system says what it needs for that, as ext4 and XFS do from Linux 6.1 on. Others accept the flag,
+    /// and make anything of it.
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
+        use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
+        let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+        let file = open(file, flags, Mode::empty()).ok()?;
+        let needs = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+        let is_told = needs.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
+        // Zero means that it cannot.
+        let is_met =
+            |alignment: u32| crate::storage::direct::BLOCK.is_multiple_of(alignment.into());
+        (is_told && is_met(needs.stx_dio_mem_align) && is_met(needs.stx_dio_offset_align))
+            .then(|| Box::new(RealFile(file.into())) as _)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -62,8 +62,8 @@
 //!                      before ends
 //! ```
 //!
-//! A *group* is everything that was queued when the sync before it ended: one write (three where a
-//! large batch is written from where it lies), one `fdatasync`. One group at a time is being written, so **a group on
+//! A *group* is everything that was queued when the sync before it ended: one write, which bypasses the page cache where the
+//! file system [can](FileSystem::open_direct), and one `fdatasync`. One group at a time is being written, so **a group on
 //! disk shows that all before it had been synced: it seals them**. When nothing follows for a few milliseconds an empty
 //! group is written, the *seal*; a clean stop writes one too.
 //!

@@ -3,9 +3,15 @@
 
 use super::{
     file_system::{FileSystem, LogFile, is_full, write_all},
-    layout::{IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name},
+    layout::{
+        Finished, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
+    },
 };
-use crate::storage::{DiskFailure, files::Files};
+use crate::storage::{
+    DiskFailure,
+    direct::{Appender, BLOCK},
+    files::Files,
+};
 use std::{
     boxed::Box,
     io,
@@ -67,6 +73,25 @@ pub(super) struct Segment {
     pub(super) length: u64,
     /// Zeros have been written up to here, beyond `end`.
     pub(super) zeroed: u64,
+    direct: Appender,
+}
+
+impl Segment {
+    /// Writes `group` at the end, and zeros after it up to `zeros_end`. Neither syncs nor moves the end.
+    pub(super) fn write(&mut self, group: &Finished<'_>, zeros_end: u64) -> io::Result<()> {
+        let end = self.end + group.length();
+        let blocks_end = end.next_multiple_of(BLOCK).max(zeros_end / BLOCK * BLOCK);
+        // The last block of a segment may be a part of one.
+        if blocks_end <= self.length && self.direct.append(group.pieces(), self.end, blocks_end)? {
+            return Ok(());
+        }
+        let mut at = self.end;
+        for piece in group.pieces() {
+            write_all(&*self.file, piece, at)?;
+            at += piece.len() as u64;
+        }
+        write_zeros(&*self.file, end..zeros_end)
+    }
 }
 
 /// The folder.
@@ -131,8 +156,10 @@ impl Folder {
             return Err(trouble);
         }
         self.sync_names()?;
+        let direct = self.files().open_direct(&path);
         Ok(Segment {
             file,
+            direct: Appender::new(direct, &bytes),
             path,
             number: header.number,
             seed,
@@ -269,7 +296,7 @@ fn is_gone(error: io::Error) -> io::Result<()> {
 const PIECE: u64 = 16 << 10;
 
 /// Writes zeros ahead of the log.
-pub(super) fn write_zeros(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
+fn write_zeros(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let zeros = [0; PIECE as usize];
     let mut at = range.start;
     while at < range.end {

@@ -2,12 +2,11 @@
 
 use super::{
     Options,
-    file_system::write_all,
     inbox::{Command, Inbox, Wake},
     layout::{GroupBuffer, NO_DOWNGRADE, SegmentHeader, Stored},
     ledger::Ledger,
     queue::{Queue, SYNC_BYTES},
-    segment::{Folder, Segment, Trouble, broken, trouble, write_zeros},
+    segment::{Folder, Segment, Trouble, broken, trouble},
 };
 use crate::{
     GroupId, Lsn,
@@ -270,13 +269,6 @@ impl Writer {
                 .finish(segment.seed, segment.end, self.sequence + 1, self.chain);
         let length = group.length();
         let end = segment.end + length;
-        let path = &segment.path;
-        let mut at = segment.end;
-        let mut written = group.pieces().try_for_each(|piece| {
-            let place = at;
-            at += piece.len() as u64;
-            write_all(&*segment.file, piece, place)
-        });
         // Overwriting zeros costs a sync less than writing into room that was only set aside, whose
         // extent must be marked as written. From some tens of KiB a group on, writing everything twice
         // costs more than that, and others on the same disk wait for the zeros. Zeros after a small group
@@ -284,11 +276,13 @@ impl Writer {
         let ahead = self.options.zero_ahead;
         self.state.usual = (7 * self.state.usual + length) / 8;
         let pays = length.max(self.state.usual) < ahead / 32;
-        if written.is_ok() && end > segment.zeroed && end < segment.length && pays {
-            let to = (end + ahead).min(segment.length);
-            written = write_zeros(&*segment.file, end..to);
-            segment.zeroed = to;
+        let mut zeros_end = end;
+        if end > segment.zeroed && end < segment.length && pays {
+            zeros_end = (end + ahead).min(segment.length);
+            segment.zeroed = zeros_end;
         }
+        let written = segment.write(&group, zeros_end);
+        let path = &segment.path;
         if let Err(error) = written {
             let trouble = trouble("write", path)(error);
             if matches!(trouble, Trouble::Full) {

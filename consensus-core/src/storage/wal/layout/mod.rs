@@ -17,7 +17,7 @@
 mod group;
 mod headers;
 
-pub(super) use group::{Frame, GroupBuffer, GroupHeader};
+pub(super) use group::{Finished, Frame, GroupBuffer, GroupHeader};
 pub(super) use headers::{SegmentHeader, Standing, Stored};
 
 use std::string::String;

@@ -1,0 +1,115 @@
+//! Direct I/O: appends to a file that bypass the page cache.
+//!
+//! A running node seldom reads its log or a snapshot. In the page cache they would only push out what is read often, and
+//! each byte would cost a fresh page and its write-back: more than half of the processor time of a long write. The disk gets
+//! the same blocks either way, and the file still has to be synced.
+
+use super::wal::{LogFile, write_all};
+use std::{boxed::Box, io, vec::Vec};
+
+/// Offsets, lengths and addresses of direct writes are multiples of this. Not the sector of 512 bytes, which most disks
+/// only emulate by reading the block around it first.
+pub(super) const BLOCK: u64 = 4 << 10;
+const BLOCK_BYTES: usize = BLOCK as usize;
+
+/// Bytes of one write at most. The next one waits for it, so it has to be long against the latency of a disk on a network.
+const WRITE_BYTES_MAX: usize = 4 << 20;
+
+/// Appends to one file in whole blocks.
+pub(super) struct Appender {
+    /// None where the file system cannot do that.
+    file: Option<Box<dyn LogFile>>,
+    /// What the file has in the block in which it ends: that is written again with what follows.
+    tail: Vec<u8>,
+    buffer: Blocks,
+}
+
+impl Appender {
+    /// `file` is opened for [direct writes](super::wal::FileSystem::open_direct), and holds nothing but `written` and zeros.
+    pub(super) fn new(file: Option<Box<dyn LogFile>>, written: &[u8]) -> Self {
+        Self {
+            file,
+            tail: last_block(written).to_vec(),
+            buffer: Blocks::default(),
+        }
+    }
+
+    /// Writes `pieces` at `offset`, where the last append ended, and zeros from their end up to `end`, a multiple of
+    /// [`BLOCK`]. False when the file system cannot: the caller writes this and all that follows through the page cache.
+    ///
+    /// # Errors
+    /// The system's. Any part may have been written, and the next append is at `offset` again.
+    pub(super) fn append<'a>(
+        &mut self,
+        pieces: impl Iterator<Item = &'a [u8]>,
+        offset: u64,
+        end: u64,
+    ) -> io::Result<bool> {
+        let Some(file) = self.file.take() else {
+            return Ok(false);
+        };
+        match self.write(&*file, pieces, offset, end) {
+            // It wants another alignment than it has said.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
+            written => {
+                self.file = Some(file);
+                written.map(|()| true)
+            }
+        }
+    }
+
+    fn write<'a>(
+        &mut self,
+        file: &dyn LogFile,
+        pieces: impl Iterator<Item = &'a [u8]>,
+        offset: u64,
+        end: u64,
+    ) -> io::Result<()> {
+        debug_assert_eq!(offset % BLOCK, self.tail.len() as u64);
+        let mut at = offset - self.tail.len() as u64;
+        let bytes = usize::try_from(end - at).unwrap_or(usize::MAX);
+        let buffer = self.buffer.of(bytes.min(WRITE_BYTES_MAX));
+        let mut filled = self.tail.len();
+        buffer[..filled].copy_from_slice(&self.tail);
+        for mut piece in pieces {
+            while !piece.is_empty() {
+                if filled == buffer.len() {
+                    write_all(file, buffer, at)?;
+                    (at, filled) = (at + filled as u64, 0);
+                }
+                let part;
+                (part, piece) = piece.split_at(piece.len().min(buffer.len() - filled));
+                buffer[filled..filled + part.len()].copy_from_slice(part);
+                filled += part.len();
+            }
+        }
+        let tail = last_block(&buffer[..filled]).to_vec();
+        while at < end {
+            let bytes = (end - at).min(buffer.len() as u64) as usize;
+            buffer[filled..bytes].fill(0);
+            write_all(file, &buffer[..bytes], at)?;
+            (at, filled) = (at + bytes as u64, 0);
+        }
+        self.tail = tail;
+        Ok(())
+    }
+}
+
+/// What follows the last whole block.
+fn last_block(bytes: &[u8]) -> &[u8] {
+    &bytes[bytes.len() / BLOCK_BYTES * BLOCK_BYTES..]
+}
+
+/// Memory whose address is a multiple of [`BLOCK`]. It is kept from one write to the next.
+#[derive(Default)]
+struct Blocks(Vec<u8>);
+
+impl Blocks {
+    fn of(&mut self, bytes: usize) -> &mut [u8] {
+        if self.0.len() < bytes + BLOCK_BYTES {
+            self.0 = std::vec![0; bytes.next_power_of_two() + BLOCK_BYTES];
+        }
+        let start = self.0.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        &mut self.0[start..start + bytes]
+    }
+}

@@ -1,0 +1,156 @@
+//! Direct I/O: logs and snapshots are the same as those that went through the page cache, whatever fails.
+
+use crate::{
+    exhaustive::every_crash,
+    faulty_disk::{Failing, FaultyDisk},
+    simulated::{fill, formatted, open, open_with, payload, recovered, segment},
+    snapshots::{manifest, read, store, the_file},
+    support::{Folder, Reports, WHO, contents, put, quiet, record},
+};
+use bytes::Bytes;
+use consensus_core::{
+    Lsn,
+    storage::{
+        Disk as _,
+        wal::{Options, Wal, format},
+    },
+};
+use std::io;
+
+const BLOCK: usize = 4096;
+
+fn direct(alignment: usize) -> FaultyDisk {
+    let disk = formatted();
+    disk.state().direct = Some(alignment);
+    disk
+}
+
+/// Records whose groups end anywhere in a block. Some are longer than one write, or than a segment.
+fn records() -> Vec<(u64, Vec<u8>)> {
+    let short = (0..40).map(|step| step * 509);
+    let long = [33 << 10, 1, (4 << 20) - 600, 9 << 20, 1, 4096 - 72, 1];
+    let bytes = |lsn: u64, length| (0..length).map(move |at: usize| (at % 251) as u8 ^ lsn as u8);
+    (1..)
+        .zip(short.chain(long))
+        .map(|(lsn, length)| (lsn, bytes(lsn, length).collect()))
+        .collect()
+}
+
+#[test]
+fn the_files_are_those_of_a_log_without_direct_writes() {
+    // Neither length is a whole number of blocks; the zeros of the second take several writes.
+    for (segment_bytes, zero_ahead) in [(100_000, 0), ((16 << 20) + 512, 5 << 20)] {
+        let options = Options {
+            segment_bytes,
+            zero_ahead,
+            ..quiet()
+        };
+        // The last one wants more than the log gives it.
+        let disks = [formatted(), direct(BLOCK), direct(2 * BLOCK)];
+        for disk in &disks {
+            let reports = Reports::default();
+            let mut opened = open_with(disk, &reports, options).unwrap();
+            for (lsn, bytes) in records() {
+                put(&mut opened.wal, &reports, lsn, &bytes);
+            }
+        }
+        let [buffered, others @ ..] = &disks;
+        assert!(others[0].state().direct_writes >= 40);
+        for disk in others {
+            assert_eq!(disk.names(), buffered.names());
+            for name in disk.names() {
+                assert!(disk.bytes(&name) == buffered.bytes(&name), "{name:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn no_crash_loses_what_was_acknowledged() {
+    let disk = direct(BLOCK);
+    disk.record();
+    let (mut opened, reports) = open(&disk);
+    fill(&mut opened, &reports, 1..=9);
+    drop(opened);
+    assert!(disk.names().contains(&segment(2)) && disk.state().direct_writes > 9);
+    assert!(every_crash(&disk.history(), 1) > 100);
+}
+
+/// The block in which the log ends is written again with the next group, also after the file was cut in it.
+#[test]
+fn a_write_that_finds_the_disk_full_is_tried_again() {
+    for nth in 1..=18 {
+        let disk = direct(BLOCK);
+        let (mut opened, reports) = open(&disk);
+        let mut state = disk.state();
+        state.faults = Default::default();
+        state.faults.full_write = Some(nth);
+        drop(state);
+        fill(&mut opened, &reports, 1..=18);
+        assert_eq!(reports.now().full.first(), Some(&true), "write {nth}");
+        assert_eq!(recovered(&disk.copy()).unwrap(), 18, "write {nth}");
+    }
+}
+
+/// Only a refused alignment is a reason to try the page cache.
+#[test]
+fn an_error_of_the_device_ends_the_log() {
+    let disk = direct(BLOCK);
+    let (mut opened, reports) = open(&disk);
+    fill(&mut opened, &reports, 1..=2);
+    let mut state = disk.state();
+    state.faults = Default::default();
+    state.faults.failing = Some(Failing {
+        from: 1,
+        lasting: false,
+        kind: io::ErrorKind::Other,
+    });
+    drop(state);
+    opened.wal.append(record(3, &payload(3)));
+    let told = reports.until("failed", |told| told.failure.is_some());
+    assert_eq!(told.durable(), Lsn(2));
+    assert_eq!(recovered(&disk.copy()).unwrap(), 2);
+}
+
+/// A backup tool or `cargo xtask wal` leaves pages in the cache that the log then writes past.
+#[test]
+fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
+    let folder = Folder::new("direct");
+    format(folder.path(), WHO).unwrap();
+    let reports = Reports::default();
+    let options = Options {
+        segment_bytes: 1 << 20,
+        ..quiet()
+    };
+    let mut opened = Wal::open(folder.path(), WHO, options, reports.clone()).unwrap();
+    for (lsn, bytes) in records() {
+        opened.wal.append(record(lsn, &bytes));
+        std::fs::read(folder.path().join(format!("{:016x}.wal", 1))).unwrap();
+        reports.until_durable(lsn);
+    }
+    drop(opened);
+    let opened = Wal::open(folder.path(), WHO, options, Reports::default()).unwrap();
+    assert!(contents(&opened.records) == records());
+}
+
+#[test]
+fn a_snapshot_is_the_same_file_as_without_direct_writes() {
+    let all: Vec<Bytes> = records()
+        .into_iter()
+        .map(|(_, bytes)| bytes.into())
+        .collect();
+    for chunks in [&all[..0], &all[..9], &all[..]] {
+        let files = [None, Some(BLOCK), Some(2 * BLOCK)].map(|alignment| {
+            let disk = FaultyDisk::default();
+            disk.state().direct = alignment;
+            let kept = store(&disk).keep(&manifest(1), chunks.iter().cloned());
+            assert!(alignment != Some(BLOCK) || disk.state().direct_writes > 0);
+            let crashed = disk.state().crash(0);
+            assert!(read(&store(&crashed), 1).unwrap() == chunks);
+            let bytes = crashed.bytes(&the_file(&crashed));
+            assert_eq!(kept.unwrap().size, bytes.len() as u64);
+            bytes
+        });
+        assert!(files.iter().all(|file| *file == files[0]));
+    }
+}
