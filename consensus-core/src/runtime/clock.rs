@@ -14,9 +14,17 @@ use tokio::time::Instant;
 pub(super) struct Clock {
     start: Instant,
     /// For how long the machine has been suspended in all.
-    suspended: fn() -> Duration,
+    suspended: fn(Reading) -> Duration,
     /// What that was at the start.
     before: Duration,
+}
+
+/// How current a reading of the time of suspensions has to be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reading {
+    Fresh,
+    /// As of the last fresh one. Enough to convert a moment: the machine may as well be suspended right after that.
+    Last,
 }
 
 impl Clock {
@@ -24,39 +32,44 @@ impl Clock {
         Self::with(suspended)
     }
 
-    fn with(suspended: fn() -> Duration) -> Self {
+    fn with(suspended: fn(Reading) -> Duration) -> Self {
         Self {
             start: Instant::now(),
             suspended,
-            before: suspended(),
+            before: suspended(Reading::Fresh),
         }
     }
 
-    fn slept(self) -> Duration {
-        (self.suspended)().saturating_sub(self.before)
+    fn slept(self, reading: Reading) -> Duration {
+        (self.suspended)(reading).saturating_sub(self.before)
     }
 
     #[inline]
     pub(super) fn now(self) -> Time {
-        self.time(Instant::now())
+        self.convert(Instant::now(), Reading::Fresh)
     }
 
     /// A moment of tokio's clock on this one. One before the last suspension comes out later than it was.
     pub(super) fn time(self, instant: Instant) -> Time {
+        self.convert(instant, Reading::Last)
+    }
+
+    fn convert(self, instant: Instant, reading: Reading) -> Time {
         let awake = instant.saturating_duration_since(self.start);
-        let passed = (awake + self.slept()).as_nanos();
+        let passed = (awake + self.slept(reading)).as_nanos();
         Time::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
     /// The moment on tokio's clock, for sleeping.
     pub(super) fn instant(self, time: Time) -> Instant {
-        self.start + time.since(Time::ZERO).saturating_sub(self.slept())
+        let slept = self.slept(Reading::Last);
+        self.start + time.since(Time::ZERO).saturating_sub(slept)
     }
 }
 
 /// For how long this machine has been suspended since it was started. Never grows without a suspension, and never shrinks.
 #[cfg(target_os = "linux")]
-fn suspended() -> Duration {
+fn suspended(reading: Reading) -> Duration {
     use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
     use rustix::time::{ClockId, clock_gettime};
     static KNOWN: AtomicU64 = AtomicU64::new(0);
@@ -72,7 +85,7 @@ fn suspended() -> Duration {
         all.saturating_sub(read(ClockId::Monotonic))
     };
     let mut known = KNOWN.load(Relaxed);
-    if measure() > known + SHORTEST {
+    if reading == Reading::Fresh && measure() > known + SHORTEST {
         // Rare. The largest of some is exact.
         let exact = (0..16).map(|_| measure()).max().unwrap_or_default();
         known = KNOWN.fetch_max(exact, Relaxed).max(exact);
@@ -82,7 +95,7 @@ fn suspended() -> Duration {
 
 /// Not known here.
 #[cfg(not(target_os = "linux"))]
-const fn suspended() -> Duration {
+const fn suspended(_: Reading) -> Duration {
     Duration::ZERO
 }
 
@@ -117,7 +130,7 @@ mod tests {
     /// A leader must not trust its lease when its machine wakes, and a timer must not wait for the time that was slept.
     #[tokio::test(start_paused = true)]
     async fn time_goes_on_while_the_machine_is_suspended() {
-        let clock = Clock::with(|| Duration::from_millis(SUSPENDED.load(Relaxed)));
+        let clock = Clock::with(|_| Duration::from_millis(SUSPENDED.load(Relaxed)));
         let before = clock.now();
         let hour = Duration::from_secs(3600);
         SUSPENDED.fetch_add(3_600_000, Relaxed);

@@ -21,18 +21,28 @@ pub(super) struct Outbound<M, T, E> {
     pub(super) events: Vec<E>,
     pub(super) release: Option<Lsn>,
     pub(super) sent: u64,
-    pub(super) queued: Queued,
+    pub(super) queued: Queued<M>,
 }
 
 /// What the transport has to send.
-#[derive(Default)]
-pub(super) struct Queued {
-    /// Messages that cannot wait.
+pub(super) struct Queued<M> {
+    /// It has messages that cannot wait.
     urgent: bool,
-    /// Others.
-    late: bool,
+    /// Those that can, while there are no others. The transport does not get them before: where groups share its queues, they
+    /// would leave with the next message of any group, and wake a replica for nothing else.
+    late: Vec<(NodeId, M)>,
     /// When the latter have waited long enough.
     due: Option<Time>,
+}
+
+impl<M> Default for Queued<M> {
+    fn default() -> Self {
+        Self {
+            urgent: false,
+            late: Vec::new(),
+            due: None,
+        }
+    }
 }
 
 impl<M, T: Transport<M>, E> Outbound<M, T, E> {
@@ -49,10 +59,17 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// Ends a batch: a packet of its own wakes a node, so messages that can wait leave with the next that cannot.
     pub(super) fn flush(&mut self, now: Time) {
         if self.sends(now) {
+            self.send_late();
             self.transport.flush();
-            self.queued = Queued::default();
-        } else if self.queued.late && self.queued.due.is_none() {
+            (self.queued.urgent, self.queued.due) = (false, None);
+        } else if !self.queued.late.is_empty() && self.queued.due.is_none() {
             self.queued.due = Some(now + LATE);
+        }
+    }
+
+    fn send_late(&mut self) {
+        for (to, message) in self.queued.late.drain(..) {
+            self.transport.send(to, message);
         }
     }
 }
@@ -64,9 +81,12 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
             return self.home.push(message);
         }
         self.sent += 1;
-        match message.can_wait() {
-            true => self.queued.late = true,
-            false => self.queued.urgent = true,
+        if !self.queued.urgent {
+            if message.can_wait() {
+                return self.queued.late.push((to, message));
+            }
+            self.queued.urgent = true;
+            self.send_late();
         }
         self.transport.send(to, message);
     }
@@ -147,6 +167,7 @@ mod tests {
             (outbound.transport.1.len(), outbound.due()),
             (0, Some(start + LATE))
         );
+        assert_eq!(outbound.transport.0, [], "another group would send it");
         outbound.message(NodeId(2), Message::Vote { round: 2 });
         outbound.flush(start);
         let both = vec![Message::Announce { round: 1 }, Message::Vote { round: 2 }];

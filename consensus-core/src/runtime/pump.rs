@@ -177,8 +177,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let mut sleep = Box::pin(tokio::time::sleep_until(Instant::now()));
         let mut armed = None;
         let mut deadline = None;
+        // After a wake-up there almost always is work, and after work there seldom is more.
+        let mut may_sleep = false;
         loop {
-            match self.turn(&mut deadline).await? {
+            if may_sleep {
+                self.wakeups.prepare_wait();
+                self.records.reports.set_needed(self.needs_disk());
+            }
+            may_sleep = match self.turn(&mut deadline).await? {
                 Turn::Worked => {
                     // Under load other tasks run first, so that the next batch is a large one: on
                     // two threads that is a third of the time per command. A lone request goes on at
@@ -188,18 +194,15 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     } else {
                         tokio::task::consume_budget().await;
                     }
-                    continue;
+                    true
                 }
+                Turn::Idle if may_sleep => {
+                    self.sleep(sleep.as_mut(), &mut armed, deadline).await;
+                    false
+                }
+                Turn::Idle => true,
                 Turn::Done => return Ok(()),
-                Turn::Idle => {}
-            }
-            self.wakeups.prepare_wait();
-            self.records.reports.set_needed(self.needs_disk());
-            match self.turn(&mut deadline).await? {
-                Turn::Idle => self.sleep(sleep.as_mut(), &mut armed, deadline).await,
-                Turn::Worked => self.wakeups.cancel_wait(),
-                Turn::Done => return Ok(()),
-            }
+            };
         }
     }
 
@@ -312,6 +315,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if nothing_new && !is_due(self.housekeeping.next()) {
             return Ok(Turn::Idle);
         }
+        self.wakeups.cancel_wait();
         self.batch(now, durable, reads).await;
         // A batch of housekeeping alone is no reason for the next: an idle node sleeps.
         // Unless a service may hang: that shows in nothing else.
