@@ -49,7 +49,8 @@ pub struct Limits {
     pub frame_bytes_max: u32,
     /// Bytes queued for one peer and class before the oldest message is dropped. Default 32 MiB: twice what a replicated log
     /// has on its way to one follower (`inflight_bytes_max`), which it may send all at once. A follower can use nothing that
-    /// comes after a dropped message, so the leader would send all of that again.
+    /// comes after a dropped message, so the leader would send all of that again. The groups of a host share the queue: while it
+    /// is half full, their messages of more than 1 KiB wait with the group.
     pub queue_bytes: usize,
     /// Time from the first byte of a frame to its last, and a second more for every 4 KiB that have arrived of it.
     /// Default 10 s.

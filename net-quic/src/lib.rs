@@ -51,6 +51,7 @@ mod group_view;
 mod handshake;
 mod hello;
 mod host;
+mod host_peers;
 #[cfg(feature = "hostile")]
 pub mod hostile;
 mod identity;

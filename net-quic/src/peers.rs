@@ -1,7 +1,7 @@
 //! The transport of one group: what a node's runtime sends with.
 
 use crate::flusher::{self, Touched};
-use crate::peer::{CLASSES, place};
+use crate::peer::{CLASSES, Peer, place};
 use crate::send_queue::Pushed;
 use crate::shared::Shared;
 use crate::stats::Counter;
@@ -23,8 +23,6 @@ pub struct Peers<M> {
     group: GroupId,
     /// Peers and places of queues that were written to since the last flush.
     touched: Vec<Touched>,
-    /// Whether other groups of this node send as well.
-    is_shared: bool,
     message: PhantomData<fn(M)>,
 }
 
@@ -42,45 +40,50 @@ impl<M> Peers<M> {
             shared,
             group,
             touched: Vec::new(),
-            is_shared: false,
             message: PhantomData,
         }
     }
 
-    /// Has messages leave together with those of other groups.
-    pub(crate) fn shared(mut self) -> Self {
-        self.shared.flush_together();
-        self.is_shared = true;
-        self
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.shared
     }
 
-    fn touch(&mut self, to: NodeId) -> Option<&mut Touched> {
-        // A handful of peers: looking through them costs less than anything cleverer.
-        if let Some(at) = self.touched.iter().position(|(peer, _)| peer.node == to) {
-            return self.touched.get_mut(at);
-        }
-        let peer = self.shared.roster.find(to)?;
-        self.touched.push((peer, [false; 3]));
-        self.touched.last_mut()
+    /// None where no such node is known.
+    pub(crate) fn peer(&mut self, node: NodeId) -> Option<Arc<Peer>> {
+        touch(&mut self.touched, &self.shared, node).map(|(peer, _)| Arc::clone(peer))
+    }
+
+    /// As [`flush`](Transport::flush), once other groups have queued their messages too.
+    pub(crate) fn flush_together(&mut self) {
+        self.shared.flusher.add(&mut self.touched);
     }
 }
 
-impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
-    fn send(&mut self, to: NodeId, message: M) {
+fn touch<'a>(all: &'a mut Vec<Touched>, shared: &Shared, to: NodeId) -> Option<&'a mut Touched> {
+    // A handful of peers: looking through them costs less than anything cleverer.
+    if let Some(at) = all.iter().position(|(peer, _)| peer.node == to) {
+        return all.get_mut(at);
+    }
+    all.push((shared.roster.find(to)?, [false; 3]));
+    all.last_mut()
+}
+
+impl<M: Wire> Peers<M> {
+    /// Queues a message, or drops and counts it. False, and neither is done, when it has more bytes than `room`.
+    pub(crate) fn queue(&mut self, to: NodeId, message: &M, room: Option<usize>) -> bool {
         let group = self.group;
-        let shared = Arc::clone(&self.shared);
-        let stats = &shared.stats;
-        let Some((peer, queues)) = self.touch(to) else {
+        let stats = &self.shared.stats;
+        let Some((peer, queues)) = touch(&mut self.touched, &self.shared, to) else {
             stats.add(Counter::DroppedUnreachable, 1);
-            return;
+            return true;
         };
         if message.since() > peer.version.load(Relaxed) && peer.is_connected() {
             stats.add(Counter::DroppedTooNew, 1);
-            return;
+            return true;
         }
         let class = message.class();
         let most = peer.frame_bytes_max.load(Relaxed) as usize;
-        let pushed = peer.queues[place(class)].push(most, |out| {
+        let pushed = peer.queues[place(class)].push(room.unwrap_or(most).min(most), |out| {
             group.put(out);
             message.encode(out);
         });
@@ -91,6 +94,7 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
                 stats.add(Counter::DroppedFull, dropped as u64);
             }
             Pushed::Closed => stats.add(Counter::DroppedUnreachable, 1),
+            Pushed::Oversize(length) if length <= most => return false,
             Pushed::Oversize(length) => {
                 let why = format!(
                     "a message of {length} bytes exceeds the {most} that the node accepts: \
@@ -99,6 +103,13 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
                 stats.refuse(Counter::DroppedOversize, to, why);
             }
         }
+        true
+    }
+}
+
+impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
+    fn send(&mut self, to: NodeId, message: M) {
+        self.queue(to, &message, None);
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
@@ -106,11 +117,7 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     }
 
     fn flush(&mut self) {
-        if self.is_shared {
-            self.shared.flusher.add(&mut self.touched);
-        } else {
-            self.touched.iter_mut().for_each(flusher::flush);
-        }
+        self.touched.iter_mut().for_each(flusher::flush);
         // Entries stay for the next batch; peers are few and never leave the roster.
         debug_assert!(
             self.touched

@@ -174,6 +174,17 @@ impl SendQueue {
         state.queue.len() - state.start + state.writing.len()
     }
 
+    /// Whether the frames that are not begun take more than so many eighths of the limit.
+    pub(crate) fn is_above(&self, eighths: usize) -> bool {
+        let state = self.lock();
+        state.queue.len() - state.start > state.limit / 8 * eighths
+    }
+
+    /// Names the stream that is written to, or was last.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.lock().epoch
+    }
+
     /// Writes what is queued. Never waits: what the stream does not take is left to the task that
     /// runs [`drain`](Self::drain).
     pub(crate) fn flush(&self) {

@@ -16,7 +16,7 @@ use futures_util::FutureExt as _;
 use std::{path::Path, sync::atomic::AtomicU64};
 use tokio::sync::{Notify, mpsc};
 
-const CLUSTER: ClusterId = ClusterId(7);
+pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 /// Longer than anything here takes: a test that reaches it has failed.
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -29,7 +29,7 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     assert!(waited.await.is_ok(), "waited in vain until {what}");
 }
 
-fn endpoint(authority: &ClusterCa, node: u16, limits: Limits) -> Endpoint {
+pub(crate) fn endpoint(authority: &ClusterCa, node: u16, limits: Limits) -> Endpoint {
     let node = NodeId(node);
     let endpoint = Endpoint::bind(EndpointConfig {
         node,

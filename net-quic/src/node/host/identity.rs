@@ -28,7 +28,7 @@
 //! counts, and a node says when it connects whether the group has taken it in.
 
 use super::disks::MemberDisks;
-use crate::{Inbound, Peers, peer::is_same_device};
+use crate::{Inbound, host_peers::HostPeers, peer::is_same_device};
 use bytes::{Buf, Bytes};
 use consensus_core::{
     Class, DecodeError, Decoder, DiskId, Field, GroupId, Lsn, NodeId, Wire,
@@ -345,7 +345,7 @@ impl<M: Wire> Wire for Addressed<M> {
 
 /// Sends a replica's messages.
 pub(super) struct AddressedPeers<M> {
-    pub(super) peers: Peers<Addressed<M>>,
+    pub(super) peers: HostPeers<Addressed<M>>,
     pub(super) names: Arc<Names>,
 }
 
@@ -365,10 +365,6 @@ impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         self.peers.round_trips()
-    }
-
-    fn is_carried(&self) -> bool {
-        self.peers.is_carried()
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     Inbound,
+    host_peers::HostPeers,
     node::{
         GROUP, LogProtocol, ReplicaNode, RunningNode, StartError,
         assembly::Assembly,
@@ -323,7 +324,7 @@ impl Host {
                 names: Arc::clone(&names),
             };
             let transport = AddressedPeers {
-                peers: endpoint.peers(group, limit.admit(arrivals)).shared(),
+                peers: HostPeers::new(endpoint.peers(group, limit.admit(arrivals))),
                 names: Arc::clone(&names),
             };
             replica.run(place, inbox, Box::new(transport), service)
