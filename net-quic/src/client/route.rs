@@ -4,6 +4,7 @@ use super::{Client, answer};
 use crate::call::ClientRequest;
 use crate::client_connection::ClientConnection;
 use crate::deadline;
+use crate::directory::Directory;
 use crate::error::CallError;
 use crate::race;
 use bytes::Bytes;
@@ -68,6 +69,29 @@ pub(super) enum Repeats {
     Once,
 }
 
+/// The hints that one call has followed. Nodes that are cut off from the majority name each other, or a leader that is gone, for
+/// as long as that lasts.
+#[derive(Default)]
+struct Hints {
+    /// Since the last detour: who has named whom.
+    followed: Vec<(NodeId, NodeId)>,
+    detour: Option<NodeId>,
+}
+
+impl Hints {
+    /// The node to ask when `at` has named `hint`: another one each time that hints have led in a circle.
+    fn next(&mut self, at: NodeId, hint: NodeId, directory: &Directory) -> NodeId {
+        if !self.followed.contains(&(at, hint)) {
+            self.followed.push((at, hint));
+            return hint;
+        }
+        self.followed.clear();
+        *self
+            .detour
+            .insert(directory.after(self.detour.unwrap_or(at)))
+    }
+}
+
 /// A call that waits for a node's answer.
 struct Waiting<'a> {
     client: &'a Client,
@@ -104,6 +128,9 @@ impl Client {
         let mut failed = CallError::Timeout;
         // The node that was to be asked last, and to which this client could not connect.
         let mut absent = None;
+        // The last one in whose place another was asked.
+        let mut unreached = None;
+        let mut hints = Hints::default();
         let leader = &*self.leader;
         let mut node = directory.preferred(leader);
         while let Some(wanted) = node.filter(|_| Instant::now() < until) {
@@ -129,6 +156,9 @@ impl Client {
             if at != wanted {
                 // Otherwise the silent node would be asked first each time that the one in its place does not lead.
                 leader.turn(wanted, at);
+                unreached = Some(wanted);
+            } else if unreached == Some(at) {
+                unreached = None;
             }
             if Instant::now() >= until {
                 // What is sent now would count as perhaps carried out.
@@ -154,14 +184,15 @@ impl Client {
                     Refusal::NotLeader(Some(hint)) if directory.node(hint).is_some() => {
                         leader.deposed(at, hint, since);
                         leader.prefer(hint);
-                        if hint == wanted
-                            && at != wanted
+                        if unreached == Some(hint)
                             && let Some(known) = directory.node(hint)
                         {
-                            known.put_off(PAUSE..=PAUSE_MAX);
+                            if hint == wanted {
+                                known.put_off(PAUSE..=PAUSE_MAX);
+                            }
                             absent = Some((hint, known));
                         }
-                        hint
+                        hints.next(at, hint, directory)
                     }
                     // The leader's connection took longer than that to a node without a replica.
                     Refusal::NotLeader(None)
@@ -424,6 +455,33 @@ mod tests {
         let moved = CallError::LeaderChanged { from, to };
         assert_eq!(call_once(&client).await, Err(moved));
         assert_eq!(client.preferred(), Some(to));
+    }
+
+    /// Gives every call the same answer.
+    struct Answers(Answer);
+
+    impl Gateway for Answers {
+        async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
+            self.0.clone()
+        }
+    }
+
+    /// The client went from the old leader to the next node and back, until its time was up.
+    #[tokio::test]
+    async fn nodes_that_are_cut_off_do_not_keep_a_client_from_the_majority() {
+        let done = Answer::Done(Bytes::new());
+        let hint = |node: Option<u16>| Answer::Refused(Refusal::NotLeader(node.map(NodeId)));
+        for is_old_leader_up in [true, false] {
+            let (mut nodes, client) = nodes(5);
+            let answers = [None, Some(1), Some(1), Some(5)].map(hint);
+            for (node, answer) in nodes.iter().zip(answers.into_iter().chain([done.clone()])) {
+                node.serve(Answers(answer), String::new);
+            }
+            if !is_old_leader_up {
+                nodes.remove(0).end().await;
+            }
+            assert_eq!(call_once(&client).await, Ok(done.clone()));
+        }
     }
 
     /// A web service gives a request up long before a session does.
