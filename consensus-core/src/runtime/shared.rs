@@ -4,7 +4,10 @@ use crate::{Index, NodeId, StateMachine};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{
+    Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 /// A [`StateMachine`] that the node's own process can read at any time, also while no leader has a majority. Start the node with a
 /// clone, and [`look`](Self::look) into the other.
@@ -39,21 +42,30 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 ///
 /// Make a new one for each start of a node: a state in memory begins empty. A node takes it if the state is `Send` and `Sync`.
 #[derive(Default)]
-pub struct Shared<S>(Arc<RwLock<S>>);
+pub struct Shared<S> {
+    state: Arc<RwLock<S>>,
+    /// The state has refused a snapshot, of which it may hold a part. Written under the lock.
+    is_half_restored: Arc<AtomicBool>,
+}
 
 impl<S> Shared<S> {
     /// Shares a state.
     pub fn new(state: S) -> Self {
-        Self(Arc::new(RwLock::new(state)))
+        Self {
+            state: Arc::new(RwLock::new(state)),
+            is_half_restored: Arc::default(),
+        }
     }
 
     /// Reads the state as this node has it, between two commands. Be quick: the node carries out no command meanwhile. Do not
     /// call this inside of `read`, which may wait for ever.
     ///
     /// # Panics
-    /// When a command or a snapshot has made the state machine panic. Its node has ended, and the state may be half changed.
+    /// When a command or a snapshot has made the state machine panic, or it has refused a snapshot. Its node has ended, and the state
+    /// may be half changed.
     pub fn look<T>(&self, read: impl FnOnce(&S) -> T) -> T {
-        let Ok(state) = self.0.read() else {
+        let state = self.state.read().ok();
+        let Some(state) = state.filter(|_| !self.is_half_restored.load(Relaxed)) else {
             panic!("its node has ended, and the state may be half changed");
         };
         read(&state)
@@ -61,17 +73,20 @@ impl<S> Shared<S> {
 
     // For the node, which ends by itself when its state machine panics.
     fn state(&self) -> RwLockReadGuard<'_, S> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, S> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<S> Clone for Shared<S> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self {
+            state: Arc::clone(&self.state),
+            is_half_restored: Arc::clone(&self.is_half_restored),
+        }
     }
 }
 
@@ -117,6 +132,25 @@ impl<S: StateMachine> StateMachine for Shared<S> {
     }
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
-        self.state_mut().restore(chunks)
+        let mut state = self.state_mut();
+        let restored = state.restore(chunks);
+        self.is_half_restored.store(restored.is_err(), Relaxed);
+        restored
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apps::kv::store::KeyValue;
+
+    /// The store has emptied itself by then, and was shown as one without keys.
+    #[test]
+    #[should_panic(expected = "half changed")]
+    fn a_state_that_has_refused_a_snapshot_is_not_shown() {
+        let state = Shared::new(KeyValue::default());
+        let damaged = [Bytes::from_static(&[0xff])];
+        assert!(state.clone().restore(damaged.into_iter()).is_err());
+        state.look(|_| ());
     }
 }
