@@ -164,6 +164,19 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
+    /// The authority of the [leader](Self::leader) that it knows, by which clients tell a new one from an old one. Default: that of
+    /// its [log](Self::view), or zero.
+    fn leader_epoch(&self) -> Epoch {
+        self.view().map_or(Epoch::ZERO, |log| log.epoch)
+    }
+
+    /// The node is being shut down, and has answered its calls. If it leads, and its contract has no request by which its service could
+    /// have transferred that, it begins to do so with the next [`flush`](Protocol::flush). Returns whether it does: then the driver
+    /// goes on until another node leads, or for a moment. Default: it does not.
+    fn resign(&mut self) -> bool {
+        false
+    }
+
     /// What an operator sees of its transactions. None where there are none. Cheap; never waits for the disk.
     fn unresolved(&self) -> Option<Unresolved> {
         None

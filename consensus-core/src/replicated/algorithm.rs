@@ -4,7 +4,7 @@ use super::{
     Config, Hosting, Options, Replicated, ReplicatedInvariants, Timer, config::part_within,
 };
 use crate::{
-    Algorithm, Boot, Contract, Members, NodeId, Timeouts, algorithm::Described,
+    Algorithm, Boot, Contract, Epoch, Members, NodeId, Timeouts, algorithm::Described,
     contract::atomic_commit::Unresolved, fault::FaultKind,
 };
 use alloc::{format, string::String};
@@ -98,6 +98,20 @@ impl<H: Hosting> Algorithm for Replicated<H> {
 
     fn warning(&self) -> Option<String> {
         self.replica()?.replica().warning()
+    }
+
+    fn leader_epoch(&self) -> Epoch {
+        let host = self.replica();
+        host.map_or(Epoch::ZERO, |host| host.replica().leader_epoch())
+    }
+
+    fn resign(&mut self) -> bool {
+        let has_others = self.config.replicas.len() > 1;
+        let host = self.host.as_mut().filter(|_| has_others);
+        host.is_some_and(|host| {
+            host.protocol.hand_over(None);
+            host.protocol.hands_over
+        })
     }
 
     fn leader(&self) -> Option<NodeId> {

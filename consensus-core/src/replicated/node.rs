@@ -25,7 +25,7 @@ const SILENCE: Duration = Duration::from_millis(100);
 /// It is a protocol like any other, and implements the outer protocol's contract.
 #[derive(Clone)]
 pub struct Replicated<H: Hosting> {
-    config: Config<H>,
+    pub(super) config: Config<H>,
     /// None where this machine has no replica.
     pub(super) host: Option<Inner<Host<Group<H>, Outer<H>>>>,
     pub(super) own: Inner<Outer<H>>,

@@ -5,7 +5,7 @@ use super::{
     stats::Status,
     transport::Transport,
 };
-use crate::{Algorithm, Epoch, NodeId, Time};
+use crate::{Algorithm, NodeId, Time};
 use alloc::{
     format,
     string::{String, ToString as _},
@@ -131,7 +131,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             protocol = format!("{warning}; {protocol}");
         }
         let (leader, log) = (self.protocol.leader(), self.protocol.view());
-        let epoch = log.as_ref().map_or(Epoch::ZERO, |log| log.epoch);
         self.status.send_replace(Status {
             at: now,
             protocol,
@@ -141,7 +140,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             durable: self.gate.durable(),
             disk_full: self.records.reports.is_full(),
         });
-        let led = (epoch, leader);
+        let led = (self.protocol.leader_epoch(), leader);
         self.led
             .send_if_modified(|known| mem::replace(known, led) != led);
     }

@@ -177,6 +177,7 @@ pub struct Running<A: Algorithm> {
     group: watch::Receiver<Option<Arc<Group>>>,
     counters: Arc<Counters>,
     stopping: Arc<AtomicBool>,
+    resigns: Arc<AtomicBool>,
     wakeups: Arc<EventCount>,
     retiming: Retiming,
     snapshots: Option<SnapshotReports>,
@@ -276,7 +277,7 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
     let options = parts.options;
     let wakeups = Arc::clone(parts.reports.wakeups());
     let counters = Arc::<Counters>::default();
-    let stopping = Arc::<AtomicBool>::default();
+    let (stopping, resigns) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
     let (status, published) = watch::channel(Status::default());
     let (led, leaders) = watch::channel((Epoch::ZERO, None));
     let service_wakeups = match options.placement {
@@ -359,6 +360,8 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
         led,
         options,
         stopping: Arc::clone(&stopping),
+        resigns: Arc::clone(&resigns),
+        is_resigning: false,
         wakeups: Arc::clone(&wakeups),
         housekeeping: Housekeeping::default(),
         keeper,
@@ -387,6 +390,7 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
         group,
         counters,
         stopping,
+        resigns,
         wakeups,
         retiming,
         snapshots: reports,
@@ -528,13 +532,14 @@ impl<A: Algorithm> Running<A> {
         self.outcome.clone()
     }
 
-    /// Refuses new calls, gives open ones [`Options::drain`] to end, answers the rest with *unknown*,
-    /// and closes the disk.
+    /// Refuses new calls, gives open ones [`Options::drain`] to end, lets a leader
+    /// [resign](Algorithm::resign), answers the rest with *unknown*, and closes the disk.
     ///
     /// # Errors
     /// What broke before or while shutting down. [`NodeError::Hangs`] when the application runs
     /// [apart](Placement::Apart) and does not return within ten seconds.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
+        self.resigns.store(true, SeqCst);
         self.stop();
         self.wait().await
     }

@@ -40,6 +40,9 @@ const APPEND_BYTES: usize = 2 << 20;
 /// An application that does not return keeps its node from its end no longer than this.
 const RETURNS_WITHIN: Duration = Duration::from_secs(10);
 
+/// A leader that resigns waits no longer than this, and four round trips, for another to lead.
+const RESIGNS_WITHIN: Duration = Duration::from_millis(500);
+
 /// Everything one node's protocol needs, in one task.
 pub(super) struct Pump<A: Algorithm, T> {
     pub(super) protocol: A,
@@ -62,6 +65,10 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) led: watch::Sender<(Epoch, Option<NodeId>)>,
     pub(super) options: Options,
     pub(super) stopping: Arc<AtomicBool>,
+    /// Its end is a shutdown that its owner waits for, and the protocol has not been told yet.
+    pub(super) resigns: Arc<AtomicBool>,
+    /// The protocol is transferring leadership, after which the node ends.
+    pub(super) is_resigning: bool,
     pub(super) wakeups: Arc<EventCount>,
     pub(super) housekeeping: Housekeeping,
     pub(super) keeper: Option<Arc<dyn SnapshotKeeper>>,
@@ -358,11 +365,24 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             // Open calls may need two more round trips.
             now + self.options.drain + 2 * self.stretch.round_trip()
         });
+        if self.is_resigning {
+            let is_other = |leader| leader != self.outbound.node;
+            // The one that was last published.
+            return now >= until || self.housekeeping.leader.is_some_and(is_other);
+        }
         let open = match &self.application {
             Application::Together(runner) => runner.open_calls(),
             Application::Apart(channel, _) => channel.open.load(SeqCst),
         };
-        now >= until || (open == 0 && self.requests.is_empty())
+        let is_drained = now >= until || (open == 0 && self.requests.is_empty());
+        if is_drained && self.resigns.swap(false, SeqCst) && self.protocol.resign() {
+            self.is_resigning = true;
+            *deadline = Some(now + RESIGNS_WITHIN + 4 * self.stretch.round_trip());
+            // For the batch that begins it.
+            self.housekeeping.hurry();
+            return false;
+        }
+        is_drained
     }
 
     async fn batch(&mut self, now: Time, durable: Lsn, reads: Reads) {

@@ -465,7 +465,7 @@ impl<A: Runnable> RunningNode<A> {
         self.running.wait().await
     }
 
-    /// Transfers leadership if this node leads a replicated log or shards, so that no election timeout has to
+    /// Transfers leadership if this node leads a replicated log, shards or a replicated coordinator, so that no election timeout has to
     /// pass first; refuses new calls, lets open ones end or answers them with *unknown*, gives up a snapshot that is being
     /// written, syncs and seals the log, and closes its connections. Another node can have its folder and its
     /// address then.

@@ -10,6 +10,7 @@ use consensus_core::{
     },
     kv::encode,
     replicated::{HOSTED, Options},
+    runtime,
     service::{
         Answer, Call, CallId, Outbox, Service,
         atomic_commit::Limits,
@@ -139,6 +140,25 @@ async fn transactions_go_on_when_the_machine_of_the_coordinator_is_lost() {
         let has_committed = || names.state().committed.iter().any(|name| name == "food");
         until("both have committed", has_committed).await;
     }
+}
+
+/// Each restart cost an election. And without an epoch, clients took no later report of a leader for news: they sent new
+/// transactions to a silent machine until its connection timed out.
+#[tokio::test(start_paused = true)]
+async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() {
+    let nodes = runtime::cluster::<Replicated>(3, &Options::default(), &Default::default());
+    let mut nodes = nodes.expect("the defaults fit");
+    let mut led = nodes[0].watch().led();
+    let first = led.wait_for(|(_, leader)| leader.is_some()).await;
+    let (before, leader) = *first.expect("it runs");
+    let place = nodes.iter().position(|node| Some(node.node()) == leader);
+    let running = nodes.remove(place.expect("one of them leads"));
+    let led = running.watch().led();
+    running.shutdown().await.expect("nothing is broken");
+    // Otherwise the next one is elected only after this one has ended.
+    let (epoch, next) = *led.borrow();
+    assert!(next.is_some() && next != leader, "{next:?}");
+    assert!(epoch > before, "{epoch} after {before}");
 }
 
 /// A client was told that the transaction is committed, and a participant was not.
