@@ -30,12 +30,16 @@ const PALETTE: [(u8, u8, u8); 8] = [
     (119, 119, 119),
 ];
 
-/// One kind of line for each load of an algorithm, repeated when there are more: its name in CSS, and the pixels of a
-/// dash and of a gap.
-const LINES: [(&str, Option<(i32, i32)>); 3] = [
-    ("solid", None),
-    ("dashed", Some((9, 5))),
-    ("dotted", Some((2, 4))),
+/// One kind of line for each load of an algorithm, repeated when there are more: the pixels of a dash and of a gap.
+const LINES: [Option<(i32, i32)>; 8] = [
+    None,
+    Some((9, 5)),
+    Some((2, 4)),
+    Some((20, 4)),
+    Some((3, 11)),
+    Some((12, 12)),
+    Some((5, 2)),
+    Some((6, 18)),
 ];
 
 /// How a series is drawn.
@@ -48,11 +52,16 @@ pub(super) struct Style {
 }
 
 impl Style {
-    /// The same for a border in CSS.
+    /// The same for the background of a line in CSS.
     pub(super) fn css(self) -> String {
-        let (r, g, b) = PALETTE[self.hue % PALETTE.len()];
-        let (line, _) = LINES[self.line % LINES.len()];
-        format!("{line} rgb({r} {g} {b})")
+        let colour = self.colour();
+        match LINES[self.line % LINES.len()] {
+            None => colour,
+            Some((dash, gap)) => format!(
+                "repeating-linear-gradient(90deg, {colour} 0 {dash}px, transparent 0 {}px)",
+                dash + gap
+            ),
+        }
     }
 
     fn ink(self) -> RGBColor {
@@ -76,7 +85,7 @@ impl Style {
 
     /// The dashes of a stroke in SVG.
     fn dashes(self) -> String {
-        match LINES[self.line % LINES.len()].1 {
+        match LINES[self.line % LINES.len()] {
             None => "none".to_owned(),
             Some((dash, gap)) => format!("{dash} {gap}"),
         }
@@ -88,7 +97,7 @@ impl Style {
         points: Vec<(f64, f64)>,
         stroke: ShapeStyle,
     ) -> iter::Once<DynElement<'static, SVGBackend<'a>, (f64, f64)>> {
-        iter::once(match LINES[self.line % LINES.len()].1 {
+        iter::once(match LINES[self.line % LINES.len()] {
             None => PathElement::new(points, stroke).into_dyn(),
             Some((dash, gap)) => DashedPathElement::new(points, dash, gap, stroke).into_dyn(),
         })
@@ -151,7 +160,8 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
 /// Operations done in each second, with a mark where a fault was injected.
 pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let points = || runs.iter().flat_map(|(_, run)| &run.timeline);
-    let top = points().map(|point| point.operations).max()?.max(1) as f64 * 1.1;
+    let all = runs.iter().flat_map(|(_, run)| rates(run));
+    let top = all.map(|(_, rate)| rate).reduce(f64::max)?.max(1.0) * 1.1;
     let right = f64::from(points().map(|point| point.second).max()? + 1);
     svg("Operations a second over time, with the faults", |root| {
         let mut chart = ChartBuilder::on(root)
@@ -170,13 +180,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
             .y_label_formatter(&|y| super::number::grouped(*y))
             .draw()?;
         for (style, run) in runs {
-            // A second's count is drawn in its middle; the last second may have been cut short.
-            let points = run.timeline.iter().map(|point| {
-                let second = f64::from(point.second);
-                let length = (run.seconds - second).clamp(0.1, 1.0);
-                (second + length / 2.0, point.operations as f64 / length)
-            });
-            let points: Vec<_> = points.collect();
+            let points: Vec<_> = rates(run).collect();
             if let [only] = points[..] {
                 // A line through one point cannot be seen.
                 chart.draw_series(iter::once(Circle::new(only, 5, style.dot())))?;
@@ -194,6 +198,15 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
             chart.draw_series(iter::once(Text::new(label, (at, top), style)))?;
         }
         Ok(())
+    })
+}
+
+/// The middle of each second of a run, and the operations per second in it. The last one may have been cut short.
+fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
+    run.timeline.iter().map(|point| {
+        let second = f64::from(point.second);
+        let length = (run.seconds - second).clamp(0.1, 1.0);
+        (second + length / 2.0, point.operations as f64 / length)
     })
 }
 
@@ -215,7 +228,7 @@ fn marks(runs: &[(Style, &Run)]) -> Vec<(f64, String)> {
 pub(super) type Point = (f64, f64, f64);
 
 /// Response time over throughput: a dot for the median, and a line up to the 99th percentile. Loads of one
-/// series are joined in the order of their throughput. `None` when there is no point.
+/// series are joined in their order. `None` when there is no point.
 pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
     let points = || series.iter().flat_map(|(_, points)| points);
     let right = points().map(|point| point.0).reduce(f64::max)? * 1.1;
@@ -239,11 +252,9 @@ pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
             .draw()?;
         for (style, points) in series {
             let ink = style.ink();
-            let mut sorted = points.clone();
-            sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
-            let medians: Vec<_> = sorted.iter().map(|(x, median, _)| (*x, *median)).collect();
+            let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
             chart.draw_series(style.line(medians.clone(), ink.stroke_width(1)))?;
-            for (x, median, slow) in sorted {
+            for &(x, median, slow) in points {
                 let whisker = vec![(x, median), (x, slow)];
                 chart.draw_series(style.line(whisker, ink.mix(0.6).stroke_width(2)))?;
             }

@@ -53,7 +53,7 @@ impl Drawings {
             .collect();
         let points: Vec<(Style, Vec<Point>)> = curves
             .iter()
-            .map(|curve| (curve.style, curve.points.clone()))
+            .map(|curve| (curve.style, curve.in_order()))
             .collect();
         Self {
             load: chart::load(&points),
@@ -65,15 +65,15 @@ impl Drawings {
             throughput: chart::throughput(&shown),
             runs: shown
                 .iter()
-                .map(|(style, run)| (*style, name(groups, run)))
+                .map(|(style, run)| (*style, name(groups, run, run.verdict.valid)))
                 .collect(),
             leaves_baselines_out: has_baselines && !drawn.iter().any(|one| one.run.is_baseline()),
         }
     }
 }
 
-fn name(groups: &[Group<'_>], run: &Run) -> String {
-    let mark = if run.verdict.valid { "" } else { " (invalid)" };
+fn name(groups: &[Group<'_>], run: &Run, is_valid: bool) -> String {
+    let mark = if is_valid { "" } else { " (invalid)" };
     format!("{}, {}{mark}", run.title(), named(groups, run))
 }
 
@@ -88,11 +88,11 @@ struct Drawn<'a> {
 /// The groups whose figures may be drawn: algorithms, or baselines where there is no algorithm. Beside algorithms the
 /// baselines would set the scale, and they are measured without links and faults, and for a shorter time.
 fn drawn<'a>(groups: &'a [Group<'a>]) -> Vec<Drawn<'a>> {
-    // Each algorithm in its place, and its loads so far.
+    // Each algorithm, and its loads and places so far.
     let mut known: Vec<(String, usize)> = Vec::new();
     let mut drawn = Vec::new();
     for group in groups {
-        let name = series(group.first());
+        let name = group.first().algorithm.clone();
         let hue = known.iter().position(|(other, _)| *other == name);
         let hue = hue.unwrap_or_else(|| {
             known.push((name, 0));
@@ -113,7 +113,7 @@ fn drawn<'a>(groups: &'a [Group<'a>]) -> Vec<Drawn<'a>> {
     drawn
 }
 
-/// What has a colour of its own: an algorithm in one place.
+/// An algorithm in one place.
 fn series(run: &Run) -> String {
     format!("{} {}", run.title(), place_of(run))
 }
@@ -128,14 +128,22 @@ struct Curve<'a> {
     style: Style,
     first: &'a Run,
     are_valid: bool,
-    points: Vec<Point>,
+    /// Each with its load: the rate of an open loop, or else the clients.
+    points: Vec<(f64, Point)>,
 }
 
 impl Curve<'_> {
+    /// In the order of their loads, and not of their throughput: the curve of an overload bends back.
+    fn in_order(&self) -> Vec<Point> {
+        let mut points = self.points.clone();
+        points.sort_by(|a, b| a.0.total_cmp(&b.0));
+        points.into_iter().map(|(_, point)| point).collect()
+    }
+
     fn name(&self, groups: &[Group<'_>]) -> String {
         let run = self.first;
         if self.points.len() == 1 {
-            return name(groups, run);
+            return name(groups, run, self.are_valid);
         }
         let mode = match run.mode {
             Loop::Closed => "closed",
@@ -163,6 +171,7 @@ fn curves<'a>(drawn: &[Drawn<'a>]) -> Vec<Curve<'a>> {
         if [point.0, point.1, point.2].iter().any(|part| part.is_nan()) {
             continue;
         }
+        let point = (run.rate.unwrap_or(run.clients.into()), point);
         let are_valid = group.is_valid();
         match curves
             .iter_mut()
@@ -197,4 +206,83 @@ fn is_one_curve(a: &Run, b: &Run) -> bool {
     };
     let kind = |run: &Run| (series(run), run.mode, work(run), faults(run));
     kind(a) == kind(b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{group::groups, json::Report};
+
+    /// The first run of the sample, changed for each of `all`.
+    fn report<T>(all: impl IntoIterator<Item = T>, change: impl Fn(&mut Run, T)) -> Report {
+        let sample = include_str!("../../testdata/report.json");
+        let mut report: Report = serde_json::from_str(sample).unwrap();
+        let first = report.runs[0].clone();
+        let changed = |one| {
+            let mut run = first.clone();
+            change(&mut run, one);
+            run
+        };
+        report.runs = all.into_iter().map(changed).collect();
+        report
+    }
+
+    fn are_distinct(key: &Key) -> bool {
+        let styles: Vec<_> = key.iter().map(|(style, _)| style.css()).collect();
+        (0..styles.len()).all(|at| !styles[..at].contains(&styles[at]))
+    }
+
+    #[test]
+    fn no_two_series_look_the_same() {
+        // As many as `peers` measures.
+        let loads = report(1..=7, |run, clients| run.clients = clients);
+        let key = Drawings::of(&groups(&loads)).runs;
+        assert!(key.len() == 7 && are_distinct(&key), "{key:?}");
+
+        // Two reports that were joined.
+        let names = "paxos multipaxos raft twophase threephase echo unreplicated unreplicated-sync";
+        let all = [3, 5].map(|nodes| names.split(' ').map(move |name| (name, nodes)));
+        let places = report(all.into_iter().flatten(), |run, (name, nodes)| {
+            (run.algorithm, run.nodes) = (name.into(), nodes);
+        });
+        let drawings = Drawings::of(&groups(&places));
+        for key in [drawings.runs, drawings.curves] {
+            assert!(key.len() == 10 && are_distinct(&key), "{key:?}");
+        }
+    }
+
+    #[test]
+    fn the_curve_of_an_overload_bends_back() {
+        let loads = [(64, 30_000.0), (1, 1_000.0), (512, 20_000.0)];
+        let report = report(loads, |run, load| (run.clients, run.throughput_ops) = load);
+        let groups = groups(&report);
+        let points = curves(&drawn(&groups))[0].in_order();
+        let rates: Vec<_> = points.iter().map(|point| point.0).collect();
+        assert_eq!(rates, [1_000.0, 30_000.0, 20_000.0]);
+    }
+
+    #[test]
+    fn a_point_is_marked_when_any_of_its_repetitions_is_invalid() {
+        let report = report([0, 1], |run, repetition| {
+            (run.repetition, run.verdict.valid) = (repetition, repetition == 0);
+        });
+        let key = Drawings::of(&groups(&report)).curves;
+        assert!(key[0].1.ends_with(" (invalid)"), "{key:?}");
+    }
+
+    /// Both were above the axis, and were drawn at its end.
+    #[test]
+    fn runs_of_less_than_a_second_are_drawn_at_their_rates() {
+        let report = report([(1, 3_000), (2, 6_000)], |run, (clients, operations)| {
+            (run.clients, run.seconds) = (clients, 0.3);
+            run.timeline[0].operations = operations;
+        });
+        let drawn = Drawings::of(&groups(&report)).throughput.unwrap();
+        let dots = drawn.split("cy=\"").skip(1);
+        let heights: Vec<_> = dots.filter_map(|dot| dot.split('"').next()).collect();
+        assert!(
+            heights.len() == 2 && heights[0] != heights[1],
+            "{heights:?}"
+        );
+    }
 }

@@ -27,7 +27,7 @@ th:first-child, td.text, th.text { text-align: left } thead th, th[scope=row] { 
 tr.invalid td { color: var(--faint) } .bad { color: var(--bad) } .warn { color: var(--warn) } .faint { color: var(--faint) }
 svg { width: 100%; height: auto; max-width: 60rem } svg text { fill: var(--ink) }
 @media print { body { max-width: none; margin: 0; font-size: 11px } .wide { overflow: visible } th, td { padding: .15rem .35rem } h2 { break-after: avoid } section, table { break-inside: avoid } }
-.key { display: flex; flex-wrap: wrap; gap: .3rem 1.2rem } .key i { display: inline-block; width: 2em; margin-right: .4em; vertical-align: middle }
+.key { display: flex; flex-wrap: wrap; gap: .3rem 1.2rem } .key i { display: inline-block; width: 3em; height: .25em; print-color-adjust: exact; margin-right: .4em; vertical-align: middle }
 .few td { white-space: normal }
 ";
 
@@ -186,7 +186,7 @@ fn verdicts(groups: &[Group<'_>]) -> Markup {
 fn key(entries: &[(Style, String)]) -> Markup {
     html! {
         p.key { @for (style, name) in entries {
-            span { i style={ "border-top: .25em " (style.css()) } {} (name) }
+            span { i style={ "background: " (style.css()) } {} (name) }
         } }
     }
 }

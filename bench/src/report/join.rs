@@ -14,9 +14,11 @@ use super::{
 /// Before the number of the report, at the end of the place.
 const MARK: &str = ", report ";
 /// Flags of `cargo xtask cluster` that change figures, and that no field of a run has.
-const FLAGS: [&str; 6] = [
+const FLAGS: [&str; 7] = [
     "--commit-delay",
     "--election-timeout",
+    // A run names its faults, and not how long or how strong they were.
+    "--fault",
     "--idle-poll",
     "--snapshot",
     "--timeout",
@@ -115,6 +117,8 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
         ("seconds measured", of(|run| run.seconds.to_string())),
         ("checked history", of(|run| run.check.is_some().to_string())),
         ("system", of(system)),
+        // The environment is that of the clients' machine.
+        ("place", of(|run| Split::of(&run.placement).0.to_owned())),
     ];
     settings.extend(FLAGS.map(|flag| (flag, value(&report.command, flag))));
     settings
@@ -127,11 +131,15 @@ fn system(run: &Run) -> String {
     other.unwrap_or("ours").to_owned()
 }
 
-/// The value of a flag in a command; of joined reports in that of the first.
+/// The values of a flag in a command; of joined reports in that of the first.
 fn value(command: &str, flag: &str) -> String {
     let first = command.lines().next().unwrap_or_default();
-    let given = flags_of(first).into_iter().find(|(name, _)| *name == flag);
-    given.map_or_else(|| "not given".to_owned(), |(_, value)| value)
+    let given = flags_of(first)
+        .into_iter()
+        .filter(|(name, _)| *name == flag);
+    let values = given.map(|(_, value)| value);
+    let values = values.reduce(|all, value| format!("{all} {value}"));
+    values.unwrap_or_else(|| "not given".to_owned())
 }
 
 /// Whether two runs are one: the figures of two measurements are never all equal.
@@ -210,6 +218,21 @@ mod tests {
     }
 
     #[test]
+    fn open_loops_with_other_numbers_of_clients_are_named() {
+        let [mut joined, other] = [2, 64].map(|clients| {
+            let mut report = report(64);
+            for run in &mut report.runs {
+                (run.clients, run.rate) = (clients, Some(500.0));
+            }
+            report
+        });
+        joined.join(other, 2, false).unwrap();
+        let text = table::render(&joined);
+        let is_named = |clients| text.contains(&format!("500 /s open, {clients} clients"));
+        assert!(is_named(2) && is_named(64), "{text}");
+    }
+
+    #[test]
     fn reports_of_another_commit_are_joined_only_on_demand_and_never_ranked_together() {
         let mut other = report(64);
         other.environment.git = "fedcba987654".into();
@@ -241,7 +264,18 @@ mod tests {
         delayed.command.push_str(" --commit-delay=2ms");
         let mut short = report(64);
         short.runs.iter_mut().for_each(|run| run.seconds = 2.0);
+        let mut paused = report(64);
+        paused.command.push_str(" --fault pause:1@1s+2s");
+        let mut far = report(64);
+        far.runs
+            .iter_mut()
+            .for_each(|run| run.placement = "nodes on db1".into());
         for (other, differences) in [
+            (
+                paused,
+                "--fault kill:leader@3s and kill:leader@3s pause:1@1s+2s",
+            ),
+            (far, "place same host and nodes on db1"),
             (delayed, "--commit-delay not given and 2ms"),
             (short, "seconds measured 8 and 2"),
         ] {

@@ -357,7 +357,7 @@ pub(super) fn load(run: &Run) -> String {
 fn pace(run: &Run) -> String {
     match run.rate {
         None => format!("{} clients closed", run.clients),
-        Some(rate) => format!("{} /s open", grouped(rate)),
+        Some(rate) => format!("{} /s open, {} clients", grouped(rate), run.clients),
     }
 }
 

@@ -529,7 +529,7 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
     let (_, key) = page.split_once("class=\"key\"").expect("there is a key");
     let (key, _) = key.split_once("</p>").expect("it ends");
     let entries: Vec<(&str, &str)> = key
-        .split("border-top: .25em ")
+        .split("background: ")
         .skip(1)
         .filter_map(|entry| {
             let (style, rest) = entry.split_once("\"></i>")?;
@@ -540,7 +540,7 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
     for (at, (style, name)) in entries.iter().enumerate() {
         for (other, its_name) in &entries[..at] {
             assert_ne!(style, other, "{name}, {its_name}");
-            let hue = |style: &str| style.split_once(' ').map(|(_, hue)| hue.to_owned());
+            let hue = |style: &str| Some(style.split("rgb(").nth(1)?.split(')').next()?.to_owned());
             assert_eq!(name == its_name, hue(style) == hue(other), "{entries:?}");
         }
     }
