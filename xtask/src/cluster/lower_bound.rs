@@ -10,10 +10,9 @@ use bench::{
         json::{Durability, Floor, Run},
     },
 };
+use consensus_core::storage::wal::{FileSystem as _, RealFileSystem};
 use std::{
-    fs::File,
     io,
-    os::unix::fs::FileExt as _,
     path::Path,
     sync::mpsc,
     thread::JoinHandle,
@@ -115,16 +114,24 @@ impl SyncProbe {
 
 /// Writes a block into preallocated space and syncs it, as a log does, until it is stopped; at least once.
 fn time_syncs(path: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<Vec<Duration>> {
-    let file = File::create(path)?;
+    let file = RealFileSystem.create(path)?;
+    let direct = RealFileSystem.open_direct(path);
     // An open file without a name disappears with the process, also after a Ctrl-C.
     std::fs::remove_file(path)?;
-    file.write_all_at(&vec![0; BLOCK * BLOCKS], 0)?;
-    file.sync_all()?;
+    let memory = vec![1; 2 * BLOCK];
+    // Direct writes need that alignment.
+    let block = &memory[memory.as_ptr().addr().wrapping_neg() % BLOCK..][..BLOCK];
+    let write = |number: usize| {
+        let offset = (number % BLOCKS * BLOCK) as u64;
+        direct.as_ref().unwrap_or(&file).write_at(block, offset)
+    };
+    (0..BLOCKS).try_for_each(|number| write(number).map(drop))?;
+    file.sync()?;
     let mut times = Vec::new();
     loop {
-        file.write_all_at(&[1; BLOCK], (times.len() % BLOCKS * BLOCK) as u64)?;
         let began = Instant::now();
-        file.sync_data()?;
+        write(times.len())?;
+        file.sync()?;
         times.push(began.elapsed());
         match stopped.recv_timeout(PAUSE) {
             Err(mpsc::RecvTimeoutError::Timeout) => {}
