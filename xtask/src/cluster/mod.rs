@@ -22,6 +22,7 @@ mod plan;
 mod program;
 mod recovery;
 mod search;
+mod unfinished;
 mod verify;
 
 use crate::{
@@ -51,6 +52,7 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+use unfinished::Unfinished;
 
 /// The command.
 pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
@@ -162,7 +164,7 @@ impl ReportFolder {
 impl Drop for ReportFolder {
     fn drop(&mut self) {
         if self.is_new {
-            // It goes only when it is empty: an interrupted command has nothing to report.
+            // It goes only when it is empty: the command was interrupted before a run had ended.
             let _ = std::fs::remove_dir(&self.path);
         }
     }
@@ -223,7 +225,11 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
     let (mut runs, mut syncs, mut searches) = (Vec::new(), Vec::new(), Vec::new());
     // With one client nothing queues, so latency above the lower bound is the cost of our code.
     let has_floors = flags.clients[..] == [1] && flags.link.is_none() && hosts.is_here();
+    let mut unfinished = Unfinished::new(folder);
     for plan in plans {
+        if !runs.is_empty() {
+            unfinished.keep(&report(runs.clone(), searches.clone()));
+        }
         let probe = has_floors.then(|| SyncProbe::start(&parent));
         let job = todo.job(plan, &parent);
         let (ended, error) = match flags.search {
@@ -272,6 +278,7 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
         crate::output::show!("{}", table::render(&report));
     }
     written?;
+    unfinished.remove();
     crate::output::eshowln!("report: {}", folder.join("report.html").display());
     Ok(status)
 }

@@ -389,6 +389,41 @@ fn an_early_interruption_leaves_no_folder() {
     assert!(!out.exists(), "an empty report folder is left");
 }
 
+#[test]
+fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
+    let folder = Folder::new("unfinished");
+    let [report, unfinished] = ["report.json", "unfinished.json"].map(|name| folder.0.join(name));
+    fs::write(&report, "an earlier one").expect("there is room");
+    let short = "--clients 2 --keys 10 --duration 200ms";
+    let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
+    let running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
+        .args(
+            line.split(' ')
+                .chain([folder.text()])
+                .chain(short.split(' ')),
+        )
+        .stdout(std::process::Stdio::null())
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .expect("it can be run");
+    super::eventually("a run has ended", || unfinished.exists());
+    kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
+    let output = running.wait_with_output().expect("it ends");
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(130), "{said}");
+    let earlier = fs::read_to_string(&report).expect("it is there");
+    assert_eq!(earlier, "an earlier one");
+
+    let (_, advice) = said.split_once("kept: cargo xtask ").expect(said);
+    let shown = xtask(&advice.split_whitespace().collect::<Vec<_>>());
+    assert!(shown.status.success(), "{}", text(&shown.stderr));
+    assert!(text(&shown.stdout).contains("│ raft "));
+
+    assert!(cluster(short, &folder).status.success());
+    assert!(!unfinished.exists(), "it is not of this report");
+    assert!(!folder.0.join("unfinished.html").exists());
+}
+
 /// Two of three nodes serve, and their figures counted as those of three.
 #[test]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
