@@ -4,7 +4,7 @@
 //! takes instances of generic functions from crates below, if it finds them there. So nodes that `xtask` starts through
 //! [`start`] and [`start_replica`] are as fast as if all of it were optimised.
 
-use consensus_core::{runtime::Runnable, sim};
+use consensus_core::{Contract, runtime::Runnable, sim};
 use net_quic::node::{self, Host, ReplicaSettings, RunningNode, Settings, StartError};
 use std::pin::Pin;
 
@@ -15,6 +15,13 @@ pub type Starting<'a, A> = Pin<Box<dyn Future<Output = Result<RunningNode<A>, St
 #[inline(never)]
 pub fn start<A: Runnable>(settings: Settings<A>) -> Starting<'static, A> {
     Box::pin(node::start(settings))
+}
+
+/// Whether `xtask` starts several groups of an algorithm on a node. In a constant condition it spares the compiler the hosts of
+/// all others.
+#[must_use]
+pub const fn is_hosted<A: Runnable>() -> bool {
+    matches!(A::CONTRACT, Contract::ReplicatedLog)
 }
 
 /// As [`Host::start_service`] with the service of the test harnesses.
@@ -48,7 +55,9 @@ mod instances {
     impl PlacedVisitor for Compile {
         fn visit<A: Runnable>(&mut self, _: A::Options) {
             black_box(start::<A> as fn(_) -> _);
-            black_box(start_replica::<A> as fn(&Host, ReplicaSettings<A>) -> Starting<'_, A>);
+            if const { is_hosted::<A>() } {
+                black_box(start_replica::<A> as fn(&Host, ReplicaSettings<A>) -> Starting<'_, A>);
+            }
             black_box(simulate::<A> as fn(_, &_) -> _);
         }
     }

@@ -11,7 +11,7 @@ use consensus_core::{
     runtime::{self, NodeError, Runnable},
 };
 use net_quic::node::{Host, HostSettings, ReplicaSettings, RunningNode, Settings};
-use std::{future::poll_fn, io, net::SocketAddr, task::Poll};
+use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, task::Poll};
 
 /// All replicas of a node; at least one.
 pub(super) struct Replicas<A: Runnable> {
@@ -26,15 +26,23 @@ impl<A: Runnable> Replicas<A> {
     /// # Errors
     /// A refusal when the disk, the socket or a replica cannot be used.
     pub(super) async fn start(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
-        let refuse = |error| refusal(explain(config, error));
-        if config.groups == 1 {
-            check_number(config, []).map_err(refused)?;
-            let node = ready_made::start(settings).await.map_err(refuse)?;
-            return Ok(Self {
-                all: vec![(GroupId::default(), node)],
-                host: None,
-            });
+        // For other algorithms the configuration has been refused. Boxed, or the host would be compiled with this function.
+        if const { ready_made::is_hosted::<A>() } && config.groups > 1 {
+            let started: Pin<Box<dyn Future<Output = _>>> =
+                Box::pin(Self::on_host(config, settings));
+            return started.await;
         }
+        check_number(config, []).map_err(refused)?;
+        let node = ready_made::start(settings).await;
+        let node = node.map_err(|error| refusal(explain(config, error)))?;
+        Ok(Self {
+            all: vec![(GroupId::default(), node)],
+            host: None,
+        })
+    }
+
+    async fn on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
+        let refuse = |error| refusal(explain(config, error));
         let (protocol, options) = (settings.protocol.clone(), settings.runtime.clone());
         let host = Host::start(of_host(settings)).await.map_err(refuse)?;
         let found = host.groups().into_iter().map(|hosted| hosted.group);

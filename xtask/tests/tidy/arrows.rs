@@ -140,3 +140,18 @@ fn a_protocol_goes_without_the_standard_library() {
         }
     }
 }
+
+/// Nodes would call its unoptimised instances of `Vec::push` and the like, and every figure of `cargo xtask` would be worse.
+#[test]
+fn nothing_below_the_measured_nodes_is_built_without_optimisation() {
+    let text = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has one");
+    let manifest: toml::Table = text.parse().expect("it is TOML");
+    let profile = &manifest["profile"]["release"];
+    let is_unoptimised = |table: &toml::Value| table["opt-level"].as_integer() == Some(0);
+    assert!(!is_unoptimised(profile));
+    let below = below("bench");
+    for (name, table) in profile["package"].as_table().expect("a table") {
+        let is_below = name == "*" || below.contains(name);
+        assert!(!(is_below && is_unoptimised(table)), "{name}");
+    }
+}
