@@ -82,8 +82,9 @@ pub struct Options {
     /// takes as long and a millisecond more for each KiB.
     pub vote_rounds: u32,
     /// How long a prepared participant waits for the outcome before it inquires; the moment is drawn
-    /// from once to twice this, and doubles with each round up to 64 times. More than zero. Default:
-    /// 200 ms.
+    /// from once to twice this, and doubles with each round up to 64 times. For the oldest transaction of a
+    /// coordinator it stays at four times for 32 rounds, and doubles every 32 rounds; when that one is answered, the
+    /// participant asks about the others at once. More than zero. Default: 200 ms.
     pub inquire: Duration,
     /// Transactions that may be under way at a coordinator; more are rejected as busy. A participant
     /// votes no when it knows of twice the larger of this and `span_max`. At least 1. Default:

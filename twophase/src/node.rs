@@ -147,7 +147,14 @@ impl TwoPhase {
                 {
                     self.forget_before(oldest_live);
                 }
+                let answers_probe = self.answers_probe(transaction);
                 self.on_decision(transaction, outcome, presumption, effects);
+                match answers_probe {
+                    true if from == transaction.coordinator => self.inquire_again(from, effects),
+                    // Another participant knew it.
+                    true => self.probe_with_next(transaction.coordinator, effects),
+                    false => {}
+                }
             }
             Message::Acknowledge { transaction } => {
                 self.on_acknowledge(from, transaction, effects);
@@ -180,6 +187,9 @@ impl TwoPhase {
                     self.on_working(from, transaction);
                 }
                 self.on_undecided(from, transaction);
+                if from == transaction.coordinator && self.answers_probe(transaction) {
+                    self.inquire_again(from, effects);
+                }
             }
             Message::Greet {} => {
                 let boot = self.boot;

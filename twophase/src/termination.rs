@@ -18,6 +18,10 @@ use consensus_core::{
 
 /// Inquiries after which a participant says that it is blocked.
 const BLOCKED_AFTER: u32 = 3;
+/// The wait between inquiries about a coordinator's oldest transaction doubles so many times at once,
+const PROBE_DOUBLINGS: u32 = 2;
+/// and then once in so many inquiries: the next one adds only a small part to the time that locks have been held.
+const PROBES_PER_DOUBLING: u32 = 32;
 
 // In doubt.
 impl TwoPhase {
@@ -66,7 +70,38 @@ impl TwoPhase {
             });
         }
         self.inquire(transaction, rounds > 1, effects);
-        self.inquire_later(transaction, rounds, effects);
+        // Not every coordinator that can be reached again says so, and a presumed abort is sent only once. Inquiries about one
+        // transaction find that out for thousands.
+        let doublings = match self.oldest_in_doubt(transaction.coordinator) == Some(transaction) {
+            true => rounds.min(PROBE_DOUBLINGS + rounds / PROBES_PER_DOUBLING),
+            false => rounds,
+        };
+        self.inquire_later(transaction, doublings, effects);
+    }
+
+    fn oldest_in_doubt(&self, coordinator: NodeId) -> Option<Transaction> {
+        let mut later = self
+            .participant
+            .doubts
+            .range(start_of(coordinator, Boot(0))..);
+        later
+            .next()
+            .copied()
+            .filter(|t| t.coordinator == coordinator)
+    }
+
+    /// Whether an answer about `transaction` is one for which others in doubt have waited long.
+    pub(crate) fn answers_probe(&self, transaction: Transaction) -> bool {
+        let coordinator = transaction.coordinator;
+        self.participant.asked_again.contains(&coordinator)
+            && self.oldest_in_doubt(coordinator) == Some(transaction)
+    }
+
+    /// The oldest transaction of a coordinator that may still be away has ended: the next one takes its place.
+    pub(crate) fn probe_with_next(&self, coordinator: NodeId, effects: &mut Effects<Self>) {
+        if let Some(next) = self.oldest_in_doubt(coordinator) {
+            self.inquire_later(next, PROBE_DOUBLINGS, effects);
+        }
     }
 
     /// Asks the coordinator, and with `everybody` also all others that were asked to prepare.
@@ -110,8 +145,8 @@ impl TwoPhase {
         }
     }
 
-    /// A coordinator greets this participant, which it had lost sight of, or has restarted. What is in doubt here may have ended
-    /// meanwhile: a presumed abort is sent only once, and after inquiries in vain the next one may be many seconds away.
+    /// A coordinator may be back: it greets this participant, has restarted, or its oldest transaction is answered. What is in doubt
+    /// here may have ended meanwhile, and after inquiries in vain the next one may be many seconds away.
     pub(crate) fn inquire_again(&mut self, coordinator: NodeId, effects: &mut Effects<Self>) {
         // After an outage a greeting comes for each transaction that waits there: only the first one finds a long wait.
         if !self.participant.asked_again.remove(&coordinator) {

@@ -41,6 +41,38 @@ fn an_outcome_that_a_crash_has_taken_back_counts_for_nothing() {
     play(&format!("{begins}\nheal\nuntil converged\n{last}")).expect("it asks");
 }
 
+/// The coordinator aborts while the link is cut, and has no reason to send anything when it is back. The next inquiries were up
+/// to 25 s away.
+#[test]
+fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
+    for seed in 1..=8 {
+        let text = format!(
+            "nodes 3
+            seed {seed}
+            deliver all
+            begin a T b c:later
+            begin a U b c:later
+            begin a V b c:later
+            pass 10ms
+            isolate b
+            abort a T
+            abort a U
+            abort a V
+            pass 30s
+            expect locked b T
+            expect locked b V
+            mend a-b
+            pass 1700ms
+            expect free b T
+            expect free b U
+            expect free b V"
+        );
+        let played =
+            play_with::<TwoPhase, CommitWords>(&format!("{text}\npass 1ms"), &Options::set);
+        played.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
 /// A replicated coordinator moves when its machine no longer leads. A scenario would wait for ever until it has converged.
 #[test]
 fn a_coordinator_that_has_moved_owes_no_answer() {
