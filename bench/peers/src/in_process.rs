@@ -1,9 +1,9 @@
 //! Operations per second in one process: three nodes on the tokio runtime, storage in memory, closed-loop
-//! clients.
+//! clients. The application of every system counts its commands, unless its row says otherwise.
 
-use crate::{best, openraft_peer::{Layout, OpenRaft}, table};
+use crate::{best, counted::{Counted, LogProtocol}, openraft_peer::{Layout, OpenRaft}, table};
 use bench::harness::in_process::InProcess;
-use consensus_core::{Algorithm, runtime::Runnable};
+use consensus_core::runtime::Runnable;
 use std::time::Duration;
 
 const CLIENTS: [usize; 4] = [1, 64, 1024, 4096];
@@ -28,7 +28,12 @@ impl<A: Runnable> Clients for InProcess<A> {
 
 type Start = fn(usize) -> Box<dyn Clients>;
 
-fn ours<A: Algorithm + Runnable>(clients: usize) -> Box<dyn Clients> {
+fn counted<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
+    Box::new(Counted::<A>::start(clients))
+}
+
+/// As in `cargo bench`. Each of the three nodes does more for a command than a peer's does.
+fn with_store<A: Runnable>(clients: usize) -> Box<dyn Clients> {
     let clients = u32::try_from(clients).expect("a few thousand");
     let cluster = InProcess::<A>::new(3, clients, &A::Options::default());
     Box::new(cluster.expect("the default options fit three members"))
@@ -39,7 +44,7 @@ fn open_raft(layout: Layout, clients: usize) -> Box<dyn Clients> {
 }
 
 /// Ours is last. It is compared with the best of the others.
-const CONTENDERS: [(&str, bool, Start); 6] = [
+const CONTENDERS: [(&str, bool, Start); 8] = [
     ("openraft 0.10.0-alpha.37, one runtime of two workers", false, |clients| {
         open_raft(Layout::Shared, clients)
     }),
@@ -51,8 +56,10 @@ const CONTENDERS: [(&str, bool, Start); 6] = [
     ("the same, the leader with the clients, the others apart", false, |clients| {
         open_raft(Layout::LeaderWithClients, clients)
     }),
-    ("multipaxos", true, ours::<multipaxos::MultiPaxos>),
-    ("raft", true, ours::<raft::Raft>),
+    ("multipaxos", true, counted::<multipaxos::MultiPaxos>),
+    ("the same, with a key-value store", true, with_store::<multipaxos::MultiPaxos>),
+    ("raft", true, counted::<raft::Raft>),
+    ("the same, with a key-value store", true, with_store::<raft::Raft>),
 ];
 
 /// Operations per second of a fresh cluster, in one turn.
@@ -98,4 +105,5 @@ pub(crate) fn show() {
         table.add_row(std::iter::once((*name).to_owned()).chain(cells));
     }
     println!("{table}");
+    println!("the application counts commands; ours also keep a session for each client, so that a repeat is carried out once");
 }

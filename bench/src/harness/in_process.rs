@@ -3,9 +3,9 @@
 
 use crate::{app::Client, recorder::Outcome};
 use consensus_core::{
-    Contract, NodeId,
+    Boot, Contract, Members, NodeId,
     runtime::{self, Handle, NodeError, NodeParts, Options, Runnable, Running},
-    service::{Answer, Manage},
+    service::{Answer, Manage, Service},
 };
 use std::{
     io,
@@ -57,6 +57,21 @@ impl<A: Runnable> InProcess<A> {
     /// # Errors
     /// When there are no threads, or the options do not fit.
     pub fn new(nodes: u16, clients: u32, options: &A::Options) -> Result<Self, InProcessError> {
+        Self::with_service(nodes, clients, options, |members, node, boot| {
+            Box::new(A::service(options, members, node, boot))
+        })
+    }
+
+    /// As [`new`](Self::new), with another service than that of the harnesses. It gets the same calls.
+    ///
+    /// # Errors
+    /// As [`new`](Self::new).
+    pub fn with_service(
+        nodes: u16,
+        clients: u32,
+        options: &A::Options,
+        service: impl Fn(&Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
+    ) -> Result<Self, InProcessError> {
         let tokio = Builder::new_current_thread().enable_all().build()?;
         let others = (clients > 1)
             .then(|| {
@@ -71,7 +86,8 @@ impl<A: Runnable> InProcess<A> {
         let start = |parts: NodeParts<A, _>| {
             let apart = others.as_ref().filter(|_| parts.node != FIRST);
             let _guard = apart.unwrap_or(&tokio).enter();
-            runtime::start(parts)
+            let service = service(&parts.members, parts.node, parts.boot);
+            runtime::start_with(parts, service, None)
         };
         let parts = runtime::parts::<A>(nodes, options, &driver);
         let running: Result<_, _> = parts.into_iter().map(start).collect();
