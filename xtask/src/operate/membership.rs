@@ -7,7 +7,10 @@ use consensus_core::{
 use net_quic::{CallError, Client, HostAddress};
 use serde_json::Value;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::task::JoinSet;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -127,6 +130,9 @@ pub(super) fn left_out(status: &Value) -> Option<NodeId> {
     node.try_into().ok().map(NodeId)
 }
 
+/// A node that runs starts its next group within this.
+const GROUP_STARTS_WITHIN: Duration = Duration::from_secs(5);
+
 /// Asks nodes about one group after another. It waits for a node that is down only once.
 #[derive(Default)]
 pub(super) struct Survey {
@@ -144,11 +150,36 @@ impl Survey {
     /// The newest members of a group that a node shows. None when no node shows any.
     pub(super) async fn members(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
         let group = client.group(group);
-        let ask = |node| {
-            let group = group.clone();
-            async move { ask(&group, node).await }
-        };
+        let ask = |node| ask(&group, node);
         self.ask_each(client.nodes(), ask).await
+    }
+
+    /// The same for one of several groups. A node answers before it has started them all, one after another.
+    pub(super) async fn once_started(
+        &mut self,
+        client: &Client,
+        group: GroupId,
+    ) -> Option<Membership> {
+        let group = client.group(group);
+        let ask = |node| ask(&group, node);
+        self.ask_until_shown(&client.nodes().collect::<Vec<_>>(), ask)
+            .await
+    }
+
+    async fn ask_until_shown<F: Future<Output = Answer>>(
+        &mut self,
+        nodes: &[NodeId],
+        ask: impl Fn(NodeId) -> F,
+    ) -> Option<Membership> {
+        let until = Instant::now() + GROUP_STARTS_WITHIN;
+        loop {
+            let seen = self.ask_each(nodes.iter().copied(), &ask).await;
+            let is_down = nodes.iter().all(|node| self.silent.contains(node));
+            if seen.is_some() || is_down || Instant::now() >= until {
+                return seen;
+            }
+            sleep(GROUP_STARTS_WITHIN / 100).await;
+        }
     }
 
     async fn ask_each<F: Future<Output = Answer>>(
@@ -195,7 +226,6 @@ mod tests {
     use super::*;
     use serde_json::json;
     use std::cell::RefCell;
-    use tokio::time::{Instant, sleep};
 
     /// `inspect` is needed most when several nodes are down.
     #[tokio::test(start_paused = true)]
@@ -264,6 +294,29 @@ mod tests {
         let seen = survey.ask_each((1..=3).map(NodeId), ask).await;
         assert_eq!(seen.map(|seen| seen.index), Some(Index(7)));
         assert_eq!(survey.silent, [NodeId(2)].into(), "it is down");
+    }
+
+    /// `members --add` right after the start of the nodes asked whether the cluster is up.
+    #[tokio::test(start_paused = true)]
+    async fn a_group_that_its_nodes_are_about_to_start_is_waited_for() {
+        let (began, nodes) = (Instant::now(), [1, 2].map(NodeId));
+        let starts = |after: Duration| {
+            move |_| {
+                std::future::ready(match began.elapsed() < after {
+                    true => Err(CallError::Denied("no replica of this group".into())),
+                    false => Ok(json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } })),
+                })
+            }
+        };
+        let mut survey = Survey::default();
+        let soon = survey.ask_until_shown(&nodes, starts(Duration::from_secs(1)));
+        assert!(soon.await.is_some());
+        let never = survey.ask_until_shown(&nodes, starts(Duration::MAX));
+        assert!(never.await.is_none());
+        let before = Instant::now();
+        let down = |_| std::future::ready(Err(CallError::Timeout));
+        assert!(survey.ask_until_shown(&nodes, down).await.is_none());
+        assert_eq!(before.elapsed(), Duration::ZERO);
     }
 
     /// For each of thousands of groups it would cost seconds.

@@ -125,7 +125,10 @@ pub(super) async fn members_of_each(
 ) -> anyhow::Result<Vec<Membership>> {
     let (mut survey, mut members) = (Survey::default(), Vec::new());
     for group in groups {
-        let seen = survey.members(client, *group).await;
+        let seen = match groups.len() {
+            1 => survey.members(client, *group).await,
+            _ => survey.once_started(client, *group).await,
+        };
         members.push(seen.ok_or_else(|| {
             refusal(format!(
                 "no node shows the members of group {}: is the cluster up, and does it run raft or multipaxos?",
