@@ -37,18 +37,25 @@ fn token(holder: &mut Listening, name: &str) -> u64 {
     token.expect(&line).parse().unwrap()
 }
 
-/// What the lock protects: one client at a time uses it, and it has seen tokens up to this one.
+/// What the lock protects: one client at a time uses it.
 #[derive(Default)]
-struct Printer(Mutex<u64>);
+struct Printer {
+    /// It has seen tokens up to this one.
+    seen: Mutex<u64>,
+    /// Held while a process is down. The next holder may have the lock before the last one has heard that it is rid of it:
+    /// with two processes down neither would hear anything again.
+    outage: Mutex<()>,
+}
 
 impl Printer {
     /// One client uses the printer. `victim` is killed meanwhile, or just before the client is done.
     fn turn(&self, service: &Processes, victim: NodeId, is_killed_first: bool) {
         let mut holder = service.listen(&["hold", "printer", "60"]);
         let token = token(&mut holder, "printer");
-        let mut seen = self.0.try_lock().expect("nobody else is at it");
+        let mut seen = self.seen.try_lock().expect("nobody else is at it");
         assert!(*seen < token, "{token} after {seen}");
         *seen = token;
+        let _outage = self.outage.lock().unwrap();
         if is_killed_first {
             service.kill(victim);
         }
