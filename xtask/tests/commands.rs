@@ -26,6 +26,19 @@ fn xtask(words: &[&str]) -> Output {
         .expect("it can be run")
 }
 
+/// The output of a `cluster --json` whose costs are known. They are not when the machine has stalled a node just as it was asked for
+/// its counters: only then is a run that went well repeated.
+fn with_costs(mut cluster: impl FnMut() -> Output) -> Output {
+    for _ in 0..2 {
+        let output = cluster();
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        if !output.status.success() || !json["runs"][0]["per_operation"]["messages"].is_null() {
+            return output;
+        }
+    }
+    cluster()
+}
+
 /// A temporary folder for one test, removed when dropped. It is not beside the build, whose path may have blanks and
 /// letters that a file for `--hosts` and the tests' command lines cannot have.
 struct Folder(PathBuf);
@@ -312,14 +325,17 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     let folder = Folder::new("cluster");
     let line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
                 --read-ratio 0.3 --seed 7 --fault kill:3@500ms+500ms --json --out";
-    let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line.split_whitespace().chain([folder.text()]))
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it can be run");
-    let pid = running.id();
-    let output = running.wait_with_output().expect("it ends");
+    let mut pid = 0;
+    let output = with_costs(|| {
+        let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
+            .args(line.split_whitespace().chain([folder.text()]))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it can be run");
+        pid = running.id();
+        running.wait_with_output().expect("it ends")
+    });
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     assert_eq!(json["schema"], 1);

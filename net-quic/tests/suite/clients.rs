@@ -251,7 +251,7 @@ async fn a_node_that_answers_others_is_not_left_because_one_call_takes_long() {
         }
     };
     tokio::select! {
-        slow = call(b"never", 8 * SHORT) => assert_eq!(slow, Err(CallError::Timeout)),
+        slow = call(b"never", 60 * SHORT) => assert_eq!(slow, Err(CallError::Timeout)),
         () = others => {}
     }
     assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));

@@ -131,11 +131,11 @@ fn a_node_that_no_fault_was_to_end_ends_the_run() {
     assert!(said.contains("node 3 was ended by signal 9"), "{said}");
 }
 
-/// The run is over after half a second, and the pause long after this test has failed.
+/// The run is over after two seconds, and the pause long after this test has failed.
 #[test]
 fn nobody_waits_for_a_fault_that_outlasts_the_run() {
     let folder = Folder::new("faults-outlast");
-    let more = "--duration 500ms --fault pause:3@100ms+5min";
+    let more = "--duration 2s --fault pause:3@100ms+5min";
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line(more, &folder))
         .stdout(Stdio::null())

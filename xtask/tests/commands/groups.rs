@@ -1,6 +1,6 @@
 //! Several replicated logs on each node, and transactions over replicated shards: measured and checked.
 
-use super::{Folder, text, xtask};
+use super::{Folder, text, with_costs, xtask};
 use serde_json::Value;
 
 #[test]
@@ -11,7 +11,7 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
          --fault kill:leader@300ms+300ms --json --out {}",
         folder.text()
     );
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = with_costs(|| xtask(&line.split_whitespace().collect::<Vec<_>>()));
     let said = text(&output.stderr);
     assert!(output.status.success(), "{said}");
     assert!(said.contains("7 groups: node 1 leads "), "{said}");

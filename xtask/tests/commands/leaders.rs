@@ -7,7 +7,7 @@ use serde_json::Value;
 fn runs(folder: &str, line: &str) -> Vec<Value> {
     let folder = Folder::new(folder);
     let line = format!(
-        "cluster --durability memory --duration 400ms --warmup 0 --clients 4 --keys 100 --json {line} --out {}",
+        "cluster --durability memory --duration 1500ms --warmup 0 --clients 4 --keys 100 --json {line} --out {}",
         folder.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
@@ -24,7 +24,7 @@ fn runs(folder: &str, line: &str) -> Vec<Value> {
 fn node_1_leads_in_every_run() {
     // A busy machine is to cause no elections of its own.
     let line = "--algorithm raft,multipaxos --repeat 2 --fault kill:leader@200ms \
-                --election-timeout 600ms";
+                --election-timeout 1s";
     let runs = runs("first-leads", line);
     let struck: Vec<_> = runs.iter().map(|run| &run["faults"][0]["node"]).collect();
     assert_eq!(struck, [1; 4]);

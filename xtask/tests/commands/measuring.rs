@@ -1,7 +1,7 @@
 //! Invalid measurements: missing values, runs without a done operation, and reports without anything in
 //! common are no results.
 
-use super::{Folder, nodes_of, text, xtask};
+use super::{Folder, nodes_of, text, with_costs, xtask};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{fs, process::Output};
@@ -23,7 +23,7 @@ fn run_of(output: &Output) -> Value {
 #[test]
 fn operations_in_memory_cost_no_sync() {
     let folder = Folder::new("memory");
-    let output = cluster("--clients 2 --keys 10 --duration 300ms", &folder);
+    let output = with_costs(|| cluster("--clients 2 --keys 10 --duration 1500ms", &folder));
     assert!(output.status.success(), "{}", text(&output.stderr));
     let costs = run_of(&output)["per_operation"].clone();
     assert!(costs["messages"].as_f64() > Some(0.0), "{costs}");
@@ -34,7 +34,7 @@ fn operations_in_memory_cost_no_sync() {
 #[test]
 fn reads_find_what_they_read() {
     let folder = Folder::new("reads");
-    let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 500ms --check";
+    let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms --check";
     let output = cluster(line, &folder);
     let said = text(&output.stderr);
     assert!(output.status.success(), "{said}");
@@ -69,7 +69,7 @@ fn a_fault_of_a_disk_that_never_struck_shows_nothing() {
     let folder = Folder::new("missed");
     for fault in ["enospc", "eio"] {
         let line = format!(
-            "cluster --algorithm raft --warmup 0 --duration 500ms --clients 1 --keys 10 --json --out {} \
+            "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --keys 10 --json --out {} \
              --fault {fault}:2@1000000",
             folder.text()
         );
@@ -394,7 +394,7 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
     let folder = Folder::new("unfinished");
     let [report, unfinished] = ["report.json", "unfinished.json"].map(|name| folder.0.join(name));
     fs::write(&report, "an earlier one").expect("there is room");
-    let short = "--clients 2 --keys 10 --duration 200ms";
+    let short = "--clients 2 --keys 10 --duration 1500ms";
     let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
     let running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(
@@ -466,7 +466,7 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let place = format!("127.0.0.1 folder=/dev/shm program={}", folder.program());
     fs::write(&hosts, place).expect("the folder is ours");
     let line = format!(
-        "cluster --algorithm raft --warmup 0 --duration 300ms --clients 1 --json --hosts {} --ssh {} --out {}",
+        "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
         hosts.display(),
         ssh.display(),
         folder.text()

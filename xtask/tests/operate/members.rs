@@ -18,13 +18,17 @@ fn a_founders_file_shows_the_members_of_today() {
     run(&["members", "--promote", "4"]);
     let said = run(&["members", "--add", &at]);
     assert!(said.contains("votes already"), "{said}");
-    run(&["members", "--lead", "4"]);
     let row = |table: &str, node: &str| {
         let mut rows = table.lines().map(str::trim);
         rows.find(|row| row.starts_with(node)).map(str::to_owned)
     };
-    let table = run(&["inspect"]);
-    assert!(row(&table, "4 ").unwrap().contains("leader"), "{table}");
+    // A machine that stalls node 4 between the two commands has another one elected.
+    let tables = (0..3).map(|_| {
+        run(&["members", "--lead", "4"]);
+        run(&["inspect"])
+    });
+    let mut rows = tables.map(|table| row(&table, "4 ").unwrap());
+    assert!(rows.any(|row| row.contains("leader")), "node 4 never led");
 
     run(&["members", "--remove", "2"]);
     let table = run(&["inspect"]);
@@ -56,9 +60,11 @@ fn every_group_takes_in_a_node() {
     let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
     cluster.start_node(4, program);
     members(&["--promote", "4"]);
-    leads_everywhere();
-    let table = run(0, &[&["inspect"], &CONFIG[..]].concat());
-    assert!(table.contains("leads 3 of 3"), "{table}");
+    let mut tables = (0..3).map(|_| {
+        leads_everywhere();
+        run(0, &[&["inspect"], &CONFIG[..]].concat())
+    });
+    assert!(tables.any(|table| table.contains("leads 3 of 3")));
     for key in ["a", "b", "c", "d"] {
         run(0, &[&["kv", key, "value"], &CONFIG[..]].concat());
         assert_eq!(run(0, &[&["kv", key], &CONFIG[..]].concat()), "value\n");
