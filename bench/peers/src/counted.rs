@@ -1,7 +1,7 @@
 //! Our nodes in one process with the application that openraft's have: it counts commands.
 
 use crate::in_process::Clients;
-use bench::harness::in_process::InProcess;
+use bench::harness::in_process::{InProcess, Threads};
 use bytes::Bytes;
 use consensus_core::{
     Index, StateMachine,
@@ -58,10 +58,10 @@ pub(crate) struct Counted<A: LogProtocol> {
 }
 
 impl<A: LogProtocol> Counted<A> {
-    pub(crate) fn start(clients: usize) -> Self {
+    pub(crate) fn start(threads: Threads, clients: usize) -> Self {
         let clients = u32::try_from(clients).expect("a few thousand");
         let counts: [Arc<Count>; 3] = Default::default();
-        let cluster = InProcess::with_service(3, clients, &A::Options::default(), |_, node, _| {
+        let cluster = InProcess::with_service(3, clients, threads, &A::Options::default(), |_, node, _| {
             let counter = Counter(Arc::clone(&counts[usize::from(node.0) - 1]));
             Box::new(LogService::new(node, counter, Limits::default()))
         });
@@ -94,9 +94,11 @@ mod tests {
 
     #[test]
     fn every_command_is_counted() {
-        let mut cluster = Counted::<raft::Raft>::start(3);
-        let before = cluster.counted();
-        cluster.run(5);
-        assert_eq!(cluster.counted(), before + 15);
+        for threads in [Threads::One, Threads::Two] {
+            let mut cluster = Counted::<raft::Raft>::start(threads, 3);
+            let before = cluster.counted();
+            cluster.run(5);
+            assert_eq!(cluster.counted(), before + 15, "{threads:?}");
+        }
     }
 }

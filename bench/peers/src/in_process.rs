@@ -2,7 +2,7 @@
 //! clients. The application of every system counts its commands, unless its row says otherwise.
 
 use crate::{best, counted::{Counted, LogProtocol}, openraft_peer::{Layout, OpenRaft}, table};
-use bench::harness::in_process::InProcess;
+use bench::harness::in_process::{InProcess, Threads};
 use consensus_core::runtime::Runnable;
 use std::time::Duration;
 
@@ -28,8 +28,12 @@ impl<A: Runnable> Clients for InProcess<A> {
 
 type Start = fn(usize) -> Box<dyn Clients>;
 
-fn counted<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
-    Box::new(Counted::<A>::start(clients))
+fn on_one_thread<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
+    Box::new(Counted::<A>::start(Threads::One, clients))
+}
+
+fn on_two_threads<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
+    Box::new(Counted::<A>::start(Threads::Two, clients))
 }
 
 /// As in `cargo bench`. Each of the three nodes does more for a command than a peer's does.
@@ -44,7 +48,7 @@ fn open_raft(layout: Layout, clients: usize) -> Box<dyn Clients> {
 }
 
 /// Ours is last. It is compared with the best of the others.
-const CONTENDERS: [(&str, bool, Start); 8] = [
+const CONTENDERS: [(&str, bool, Start); 10] = [
     ("openraft 0.10.0-alpha.37, one runtime of two workers", false, |clients| {
         open_raft(Layout::Shared, clients)
     }),
@@ -52,13 +56,14 @@ const CONTENDERS: [(&str, bool, Start); 8] = [
     ("the same, a worker for nodes and one for clients", false, |clients| {
         open_raft(Layout::Split, clients)
     }),
-    // As ours.
     ("the same, the leader with the clients, the others apart", false, |clients| {
         open_raft(Layout::LeaderWithClients, clients)
     }),
-    ("multipaxos", true, counted::<multipaxos::MultiPaxos>),
+    ("multipaxos, one thread", true, on_one_thread::<multipaxos::MultiPaxos>),
+    ("the same, the leader with the clients, the others apart", true, on_two_threads::<multipaxos::MultiPaxos>),
     ("the same, with a key-value store", true, with_store::<multipaxos::MultiPaxos>),
-    ("raft", true, counted::<raft::Raft>),
+    ("raft, one thread", true, on_one_thread::<raft::Raft>),
+    ("the same, the leader with the clients, the others apart", true, on_two_threads::<raft::Raft>),
     ("the same, with a key-value store", true, with_store::<raft::Raft>),
 ];
 

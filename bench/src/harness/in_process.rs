@@ -36,6 +36,16 @@ pub enum InProcessError {
     Node(#[from] NodeError),
 }
 
+/// Where nodes and clients run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Threads {
+    /// Everything on the caller's thread.
+    One,
+    /// The first node and all clients on the caller's thread, the other nodes on a second one.
+    Two,
+}
+
 /// A cluster and its clients in this process.
 #[derive(Debug)]
 pub struct InProcess<A: Runnable> {
@@ -57,26 +67,31 @@ impl<A: Runnable> InProcess<A> {
     /// # Errors
     /// When there are no threads, or the options do not fit.
     pub fn new(nodes: u16, clients: u32, options: &A::Options) -> Result<Self, InProcessError> {
-        Self::with_service(nodes, clients, options, |members, node, boot| {
+        let threads = match clients {
+            0 | 1 => Threads::One,
+            _ => Threads::Two,
+        };
+        Self::with_service(nodes, clients, threads, options, |members, node, boot| {
             Box::new(A::service(options, members, node, boot))
         })
     }
 
-    /// As [`new`](Self::new), with another service than that of the harnesses. It gets the same calls.
+    /// As [`new`](Self::new), on these threads and with another service than that of the harnesses. It gets the same calls.
     ///
     /// # Errors
     /// As [`new`](Self::new).
     pub fn with_service(
         nodes: u16,
         clients: u32,
+        threads: Threads,
         options: &A::Options,
         service: impl Fn(&Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<Self, InProcessError> {
-        let tokio = Builder::new_current_thread().enable_all().build()?;
-        let others = (clients > 1)
+        let tokio = Builder::new_current_thread().enable_time().build()?;
+        let others = (threads == Threads::Two)
             .then(|| {
                 let mut builder = Builder::new_multi_thread();
-                builder.worker_threads(1).enable_all().build()
+                builder.worker_threads(1).enable_time().build()
             })
             .transpose()?;
         let mut driver = Options::default();
