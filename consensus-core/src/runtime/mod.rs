@@ -55,6 +55,7 @@ pub use node::{
     start_with,
 };
 pub use options::{Options, Placement};
+pub use pump::hand_over_within;
 pub use replica::{Leadership, Leaderships, Progress, Replica, ReplicaWatch};
 pub use reports::Reports;
 pub use shared::Shared;

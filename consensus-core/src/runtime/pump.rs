@@ -40,8 +40,11 @@ const APPEND_BYTES: usize = 2 << 20;
 /// An application that does not return keeps its node from its end no longer than this.
 const RETURNS_WITHIN: Duration = Duration::from_secs(10);
 
-/// A leader that resigns waits no longer than this, and four round trips, for another to lead.
-const RESIGNS_WITHIN: Duration = Duration::from_millis(500);
+/// How long a leader that shuts down waits for another to lead, where the farthest node is `round_trip` away.
+#[must_use]
+pub fn hand_over_within(round_trip: Duration) -> Duration {
+    Duration::from_millis(500) + 4 * round_trip
+}
 
 /// Everything one node's protocol needs, in one task.
 pub(super) struct Pump<A: Algorithm, T> {
@@ -377,7 +380,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_drained = now >= until || (open == 0 && self.requests.is_empty());
         if is_drained && self.resigns.swap(false, SeqCst) && self.protocol.resign() {
             self.is_resigning = true;
-            *deadline = Some(now + RESIGNS_WITHIN + 4 * self.stretch.round_trip());
+            *deadline = Some(now + hand_over_within(self.stretch.round_trip()));
             // For the batch that begins it.
             self.housekeeping.hurry();
             return false;

@@ -89,9 +89,6 @@ use std::{
 };
 use tokio::{task::JoinHandle, time::timeout};
 
-/// A leader that shuts down waits no longer than this, and four round trips, for another to lead.
-const HAND_OVER: Duration = Duration::from_millis(500);
-
 /// The one group of a node that runs one algorithm.
 pub(crate) const GROUP: GroupId = GroupId(0);
 
@@ -481,7 +478,7 @@ impl<A: Runnable> RunningNode<A> {
             // crash.
             let handed = self.running.handle().manage(Manage::Transfer(None));
             let farthest = self.round_trips().into_values().max().unwrap_or_default();
-            let _ = timeout(HAND_OVER + 4 * farthest, handed).await;
+            let _ = timeout(runtime::hand_over_within(farthest), handed).await;
         }
         let ended = self.running.shutdown().await;
         free(self.transfers, self.is_alone.then_some(self.endpoint)).await;

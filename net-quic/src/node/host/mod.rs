@@ -16,7 +16,7 @@ pub use groups::{GroupState, HostedGroup};
 pub use settings::{HostSettings, ReplicaSettings};
 
 use super::{
-    Durability, GROUP, HAND_OVER, StartError,
+    Durability, GROUP, StartError,
     assembly::Place,
     durability::{self, waiting},
     folder::{Folder, founders},
@@ -307,7 +307,7 @@ impl Host {
         let handed = running.iter();
         let handed = handed.map(|control| control.handle.manage(Manage::Transfer(None)));
         let handed = futures_util::future::join_all(handed);
-        let _ = timeout(HAND_OVER + 4 * farthest, handed).await;
+        let _ = timeout(consensus_core::runtime::hand_over_within(farthest), handed).await;
         running.iter().for_each(|control| (control.stop)());
         let in_use = [GroupState::Running, GroupState::Changing];
         let ended = inner.groups.wait(|all| {
