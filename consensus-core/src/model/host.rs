@@ -53,7 +53,7 @@ pub(super) struct AfterLoss<A: Checkable> {
     goes_on: fn(&State<A>, NodeId) -> bool,
 }
 
-/// Rounds in which timers expire after a loss, until the group must go on.
+/// Rounds in which timers expire in a calm run, until it must have got where it is to.
 const ROUNDS: usize = 12;
 /// Messages that may be delivered between two timers.
 const MESSAGES: usize = 200;
@@ -206,20 +206,48 @@ impl<A: Checkable> World<A> {
             }
             self.settle(&mut state, &others);
         }
+        let has_gone_on = self.play(&mut state, &others, &|state| goes_on(state, lost));
+        (!has_gone_on).then_some(state)
+    }
+
+    /// Plays from the start to the state of [`Self::begin_when`].
+    pub(super) fn begin(
+        &self,
+        state: &mut State<A>,
+        ready: fn(&State<A>) -> bool,
+    ) -> Result<(), Violation> {
+        let all: Vec<usize> = (0..state.ids.len()).collect();
+        self.settle(state, &all);
+        if self.play(state, &all, &ready) {
+            return Ok(());
+        }
+        Err(Violation {
+            property: "begin_when",
+            detail: format!("a calm run never gets there, and ends in\n{state:?}"),
+        })
+    }
+
+    /// Has the timers of these nodes expire in turn until `is_reached` holds. Whether it does in the end.
+    fn play(
+        &self,
+        state: &mut State<A>,
+        places: &[usize],
+        is_reached: &dyn Fn(&State<A>) -> bool,
+    ) -> bool {
         for round in 0..ROUNDS {
-            for turn in 0..others.len() {
+            for turn in 0..places.len() {
                 // Another node begins each second round, so that no two stand for election for ever.
-                let place = others[(round / 2 + turn) % others.len()];
+                let place = places[(round / 2 + turn) % places.len()];
                 for timer in state.nodes[place].timers.clone() {
-                    if goes_on(&state, lost) {
-                        return None;
+                    if is_reached(state) {
+                        return true;
                     }
-                    self.fire(&mut state, place, timer);
-                    self.settle(&mut state, &others);
+                    self.fire(state, place, timer);
+                    self.settle(state, places);
                 }
             }
         }
-        (!goes_on(&state, lost)).then_some(state)
+        is_reached(state)
     }
 
     /// Disks sync and messages arrive until nothing is left to do.

@@ -121,6 +121,7 @@ pub struct World<A: Checkable> {
     always: Vec<(&'static str, Reached<A>)>,
     sometimes: Vec<(&'static str, Reached<A>)>,
     prepare: fn(&mut A),
+    begins: Option<Reached<A>>,
     reports: u8,
     after_loss: Option<host::AfterLoss<A>>,
 }
@@ -145,6 +146,7 @@ impl<A: Checkable> World<A> {
             always: Vec::new(),
             sometimes: Vec::new(),
             prepare: |_| {},
+            begins: None,
             reports: 0,
             after_loss: None,
         })
@@ -172,6 +174,15 @@ impl<A: Checkable> World<A> {
     pub fn synchronous(mut self) -> Self {
         assert!(self.nodes.len() <= 32, "at most 32 nodes are tracked");
         self.synchronous = true;
+        self
+    }
+
+    /// The exploration begins where a calm run first satisfies `ready`, and not at the start: timers expire in turn, and after each
+    /// of them everything arrives and disks sync. For protocols whose first election alone has too many orders. The bounds count
+    /// from there, and so do the steps of a counterexample.
+    #[must_use]
+    pub fn begin_when(mut self, ready: fn(&State<A>) -> bool) -> Self {
+        self.begins = Some(ready);
         self
     }
 

@@ -179,7 +179,8 @@ impl<A: Checkable> World<A> {
                 state.nodes.push(Arc::new(node));
                 self.input(&mut state, place, Input::Start);
             }
-            Ok(())
+            self.begins
+                .map_or(Ok(()), |ready| self.begin(&mut state, ready))
         })
         .err();
         state

@@ -1,10 +1,14 @@
-//! Groups that rest: what an idle one costs, and that it keeps every promise under faults.
+//! Groups that rest: what an idle one costs, and that it keeps every promise under faults and in every order of
+//! messages and reports.
 
 use consensus_core::{
-    Algorithm, NodeId, Protocol,
+    Algorithm, Members, NodeId, Protocol,
+    contract::replicated_log::{Event, Request},
+    log::Commands,
+    model::{Bounds, Exploration, State, World as Model},
     sim::{Settings, World, measure::Laboratory, run_hosted},
 };
-use multipaxos::{MultiPaxos, Options};
+use multipaxos::{MultiPaxos, Options, Role};
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -66,4 +70,55 @@ fn groups_that_rest_keep_every_promise_under_faults() {
     }
     println!("leaders went to rest {} times", rests.get());
     assert!(rests.get() > 1_000, "{}", rests.get());
+}
+
+/// The nodes that are left follow one of them, which knows all of its log as chosen.
+fn serve(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
+    let left = state.nodes().filter(|(id, _)| Some(*id) != lost);
+    let left: Vec<_> = left.map(|(id, it)| (id, it.protocol().status())).collect();
+    left.iter().any(|(leader, status)| {
+        let leads = status.role == Role::Leader && status.chosen == status.last;
+        leads && left.iter().all(|(_, it)| it.leader == Some(*leader))
+    })
+}
+
+fn everybody_rests(state: &State<MultiPaxos>) -> bool {
+    state.nodes().all(|(_, node)| node.protocol().is_resting())
+}
+
+/// From the state for which `begins` holds, in which node 1 leads. So many times a node may be told that another is lost.
+fn explore(begins: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
+    let members = Members::new([1, 2, 3].map(NodeId)).expect("distinct nodes");
+    let bounds = Bounds {
+        alarms: 1,
+        messages: 3,
+        ..Bounds::default()
+    };
+    let propose = Request::Propose {
+        token: None,
+        commands: Commands::one(b"x"),
+    };
+    Model::<MultiPaxos>::new(&Options::default(), &members, bounds)
+        .expect("the options fit")
+        .ask(NodeId(1), propose)
+        .prepare(|node| node.may_rest(0))
+        .begin_when(begins)
+        .reports(reports)
+        .remember(|event| matches!(event, Event::Committed(run) if run.iter().any(|it| it == b"x")))
+        .after_loss("who lost its leader can elect", |state, lost| {
+            serve(state, Some(lost))
+        })
+        .sometimes("everybody rests", everybody_rests)
+        .sometimes("x is chosen", |state| state.told().next().is_some())
+        .explore()
+}
+
+#[test]
+fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
+    explore(|state| serve(state, None), 2).assert_complete("going to rest", 10_000, &[]);
+}
+
+#[test]
+fn no_order_of_reports_and_messages_leaves_a_group_asleep() {
+    explore(everybody_rests, 1).assert_complete("waking", 10_000, &[]);
 }
