@@ -14,6 +14,7 @@ use std::{
     collections::BTreeMap,
     fs, iter,
     net::SocketAddr,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::mpsc,
     time::Duration,
@@ -37,6 +38,7 @@ impl StateMachine for Sum {
                 let released = self.released.take().map(|released| released.recv());
                 assert_ne!(released, Some(Ok(())), "nothing is sent");
             }
+            b"lag" => std::thread::sleep(Duration::from_millis(50)),
             number => {
                 let number = str::from_utf8(number).unwrap().parse::<u64>().unwrap();
                 self.sum += number;
@@ -153,6 +155,26 @@ impl Hosts {
                 self.try_start(id, settings).await.unwrap();
             }
         }
+    }
+
+    /// Starts groups that take no snapshots, and whose applications hang when they are told to, until what this returns is dropped.
+    pub async fn start_hanging(&mut self, groups: RangeInclusive<u32>) -> Vec<mpsc::Sender<()>> {
+        let mut releases = Vec::new();
+        for group in groups {
+            for id in 1..=3 {
+                let (release, released) = mpsc::channel();
+                releases.push(release);
+                let machine = Sum {
+                    released: Some(released),
+                    ..Sum::default()
+                };
+                let settings = ReplicaSettings::new(GroupId(group), FOUNDERS);
+                let replica = self.hosts[&id].start_replica(settings, Limits::default(), machine);
+                let replica = replica.await.unwrap();
+                self.replicas.insert((id, group), replica);
+            }
+        }
+        releases
     }
 
     pub fn client(&self, role: Role) -> Client {

@@ -1,18 +1,17 @@
 //! What goes wrong in one group is that group's alone.
 
-use super::hosts::{FOUNDERS, Hosts, SOON, Sum, add, session};
+use super::hosts::{FOUNDERS, Hosts, SOON, add, session};
 use crate::cluster::{PATIENCE, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence,
     runtime::Management,
-    service::{Answer, Refusal, replicated_log::Limits},
+    service::{Answer, Refusal},
 };
 use net_quic::{
     Role, SessionError,
     node::{GroupState, ReplicaSettings, StartError},
 };
-use std::{ops::RangeInclusive, sync::mpsc};
 
 fn state(hosts: &Hosts, id: u16, group: u32) -> Option<GroupState> {
     let groups = hosts.hosts[&id].groups().into_iter();
@@ -88,26 +87,6 @@ async fn a_query_at_which_the_application_panics_is_refused_and_hurts_no_replica
     }
 }
 
-/// Starts groups whose applications hang when they are told to, until what this returns is dropped.
-async fn start_hanging(hosts: &mut Hosts, groups: RangeInclusive<u32>) -> Vec<mpsc::Sender<()>> {
-    let mut releases = Vec::new();
-    for group in groups {
-        for id in 1..=3 {
-            let (release, released) = mpsc::channel();
-            releases.push(release);
-            let machine = Sum {
-                released: Some(released),
-                ..Sum::default()
-            };
-            let settings = ReplicaSettings::new(GroupId(group), FOUNDERS);
-            let replica = hosts.hosts[&id].start_replica(settings, Limits::default(), machine);
-            let replica = replica.await.unwrap();
-            hosts.replicas.insert((id, group), replica);
-        }
-    }
-    releases
-}
-
 /// A client has one connection to a node for all groups, and calls that it has given up stay open there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() {
@@ -116,7 +95,7 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
         ..net_quic::Limits::default()
     };
     let mut hosts = Hosts::start_with("shares", limits).await;
-    let releases = start_hanging(&mut hosts, 1..=3).await;
+    let releases = hosts.start_hanging(1..=3).await;
     hosts.start_groups([5]).await;
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     for group in [1, 2, 3, 5] {
@@ -148,7 +127,7 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
 async fn applications_that_hang_leave_the_other_groups_serving() {
     let mut hosts = Hosts::start("hangs").await;
     // More than there are threads.
-    let releases = start_hanging(&mut hosts, 1..=4).await;
+    let releases = hosts.start_hanging(1..=4).await;
     hosts.start_groups([5]).await;
     let client = hosts.client(Role::Client);
     let mut serving = session(&client, 5).await;

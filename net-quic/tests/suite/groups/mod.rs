@@ -8,6 +8,7 @@ mod example;
 mod full_disk;
 mod hosts;
 mod isolation;
+mod latency;
 mod monitoring;
 mod newcomers;
 mod quiet;

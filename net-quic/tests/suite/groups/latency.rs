@@ -1,0 +1,84 @@
+//! How long calls to healthy groups take beside a group whose application hangs, panics or lags.
+//! `HOSTED_ROUNDS=9 cargo test -p net-quic --test suite groups::latency -- --nocapture` prints it.
+
+use super::hosts::{Hosts, SOON, add, session};
+use futures_util::future::join_all;
+use net_quic::{Role, Session};
+use std::{
+    env, future,
+    ops::RangeInclusive,
+    time::{Duration, Instant},
+};
+
+const HEALTHY: RangeInclusive<u32> = 1..=8;
+/// Of each healthy group, in one turn.
+const CALLS: u64 = 100;
+/// So many clients keep calling the other group.
+const CALLERS: usize = 4;
+
+/// What the callers of the other group send. The others are compared with the turn in which it is idle.
+const COMMANDS: [Option<&str>; 4] = [None, Some("hang"), Some("panic"), Some("lag")];
+
+/// The times of all calls in a turn of the healthy groups, each of which has counted to `before`; shortest first.
+async fn turn(sessions: &mut [Session], before: u64) -> Vec<Duration> {
+    let calls = async |session: &mut Session| {
+        let mut times = Vec::new();
+        for call in 1..=CALLS {
+            let began = Instant::now();
+            assert_eq!(add(session, 1).await, before + call);
+            times.push(began.elapsed());
+        }
+        times
+    };
+    let mut times = join_all(sessions.iter_mut().map(calls)).await.concat();
+    times.sort_unstable();
+    times
+}
+
+/// Calls again and again. Never returns.
+async fn insist(mut session: Session, command: Option<&'static str>) {
+    let Some(command) = command else {
+        return future::pending().await;
+    };
+    session.patience = SOON / 50;
+    loop {
+        let answer = session.call(command).await;
+        assert!(answer.is_err() || command == "lag", "{command}: {answer:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn healthy_groups_carry_out_every_call_beside_one_that_hangs_panics_or_lags() {
+    let rounds = env::var("HOSTED_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
+    let mut hosts = Hosts::start("latency").await;
+    hosts.start_hanging(HEALTHY).await;
+    let client = hosts.client(Role::Client);
+    let mut sessions = join_all(HEALTHY.map(|group| session(&client, group))).await;
+    let (mut group, mut counted) = (*HEALTHY.end(), 0);
+    let mut seen = COMMANDS.map(|_| Vec::new());
+    for _ in 0..rounds {
+        for (command, seen) in COMMANDS.into_iter().zip(&mut seen) {
+            group += 1;
+            let releases = hosts.start_hanging(group..=group).await;
+            let callers = join_all((0..CALLERS).map(|_| session(&client, group))).await;
+            let callers = callers.into_iter().map(|session| insist(session, command));
+            let times = tokio::select! {
+                times = turn(&mut sessions, counted) => times,
+                _ = join_all(callers) => unreachable!("they never return"),
+            };
+            seen.push([times[times.len() * 99 / 100], times[times.len() - 1]]);
+            counted += CALLS;
+            drop(releases);
+            hosts.replicas.retain(|(_, other), _| *other != group);
+        }
+    }
+    for (command, seen) in COMMANDS.into_iter().zip(seen) {
+        let [p99, longest] = [0, 1].map(|figure| {
+            let mut turns: Vec<_> = seen.iter().map(|turn| turn[figure]).collect();
+            turns.sort_unstable();
+            turns[rounds / 2]
+        });
+        let other = command.unwrap_or("idle");
+        println!("{other}: p99 {p99:.1?}, longest {longest:.1?}; medians of {rounds} turns");
+    }
+}
