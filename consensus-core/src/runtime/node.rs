@@ -372,6 +372,7 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
         worked: false,
     };
     let (ended, end) = watch::channel(None);
+    let pump = Box::new(pump);
     let pump = async move {
         let result = pump.run().await;
         let told = match &result {

@@ -133,8 +133,8 @@ enum Turn {
 }
 
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
-    /// Runs until the node is stopped, or until something breaks.
-    pub(super) async fn run(mut self) -> Result<(), NodeError> {
+    /// Runs until the node is stopped, or until something breaks. Boxed, or the future would have room for it twice.
+    pub(super) async fn run(mut self: Box<Self>) -> Result<(), NodeError> {
         // Closes inbox and call queue however this ends, by a panic too.
         let closing = Closing::new(&self);
         let ended = self.run_to_the_end().await;
@@ -144,7 +144,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             records,
             calls,
             ..
-        } = self;
+        } = *self;
         let mut hangs = false;
         if let Application::Apart(_, task) = application {
             match timeout(RETURNS_WITHIN, task).await {

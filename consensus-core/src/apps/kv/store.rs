@@ -16,6 +16,8 @@ use rustc_hash::FxHasher;
 /// part copies it first. So the longest pause is a copy of this fraction of the state, whatever its size, and
 /// a part that is not shared is written in place.
 const PARTS: usize = 1024;
+/// Up to so many keys are in one part: a node may have thousands of small stores, and the parts alone take 32 KiB.
+const FEW: usize = 256;
 
 /// A part, and whether a frozen state may share it. A part that was never shared needs no look at its
 /// reference count, which would be an atomic operation on memory that is rarely in the cache.
@@ -167,7 +169,7 @@ pub struct KeyValue {
 impl Default for KeyValue {
     fn default() -> Self {
         Self {
-            parts: RefCell::new(vec![Held::Alone(Part::default()); PARTS]),
+            parts: RefCell::new(vec![Held::Alone(Part::default())]),
         }
     }
 }
@@ -199,8 +201,21 @@ fn hash(key: &[u8]) -> u64 {
 
 /// Uses other bits of the hash than a part's own table does.
 #[inline]
-const fn place(hash: u64) -> usize {
-    (hash >> 12) as usize % PARTS
+const fn place(hash: u64, parts: usize) -> usize {
+    (hash >> 12) as usize & (parts - 1)
+}
+
+/// The entries of `whole` in [`PARTS`] parts.
+#[cold]
+fn split(whole: Part) -> Vec<Held> {
+    let mut parts = vec![Held::Alone(Part::default()); PARTS];
+    for entry in whole.0 {
+        let rehash = |entry: &Entry| hash(entry.key());
+        let hash = rehash(&entry);
+        let Part(part) = parts[place(hash, PARTS)].part_mut();
+        part.insert_unique(hash, entry, rehash);
+    }
+    parts
 }
 
 impl KeyValue {
@@ -208,15 +223,23 @@ impl KeyValue {
     #[inline]
     fn known<T>(&self, key: &[u8], f: impl FnOnce(Option<&Entry>) -> T) -> T {
         let hash = hash(key);
-        f(self.parts.borrow()[place(hash)].part().find(hash, key))
+        let parts = self.parts.borrow();
+        f(parts[place(hash, parts.len())].part().find(hash, key))
     }
 
     #[inline]
     fn entry(&mut self, key: &[u8]) -> &mut Entry {
         let hash = hash(key);
-        self.parts.get_mut()[place(hash)]
-            .part_mut()
-            .entry(hash, key)
+        let parts = self.parts.get_mut();
+        // The number of keys alone decides, so that equal stores have equal parts.
+        if let [whole] = &mut parts[..]
+            && whole.part().0.len() == FEW
+            && whole.part().find(hash, key).is_none()
+        {
+            *parts = split(core::mem::take(whole.part_mut()));
+        }
+        let place = place(hash, parts.len());
+        parts[place].part_mut().entry(hash, key)
     }
 
     #[inline]
@@ -308,10 +331,15 @@ impl StateMachine for KeyValue {
 
     type Snapshot = Frozen;
 
-    /// Shares everything and copies nothing.
+    /// Shares everything and copies nothing, except for the short values of a store with few keys.
     fn snapshot(&self) -> Frozen {
         let mut parts = self.parts.borrow_mut();
-        let shared: Vec<_> = parts.iter_mut().map(Held::share).collect();
+        let share = |parts: &mut [Held]| parts.iter_mut().map(Held::share).collect();
+        let shared: Vec<_> = match &parts[..] {
+            // A chunk has a part at least, and few values may be long ones.
+            [whole] => share(&mut split(whole.part().clone())),
+            _ => share(&mut parts),
+        };
         Frozen(shared.into_iter())
     }
 
@@ -402,6 +430,25 @@ mod tests {
     }
 
     #[test]
+    fn a_small_store_has_one_part_and_loses_nothing_when_it_grows() {
+        let mut machine = KeyValue::default();
+        for keys in 1..=FEW as u64 + 2 {
+            put(&mut machine, 2 * keys, keys, &[7; LONG]);
+            put(&mut machine, 2 * keys + 1, 1, b"known");
+            let parts = if keys <= FEW as u64 { 1 } else { PARTS };
+            assert_eq!(machine.parts.borrow().len(), parts);
+            if keys + 2 > FEW as u64 {
+                assert!(machine.snapshot().all(|chunk| chunk.len() < 100 << 10));
+                let mut restored = KeyValue::default();
+                restored.restore(machine.snapshot()).expect("it is whole");
+                assert!(restored == machine, "{keys} keys");
+                let has = |key: u64| restored.known(&key.to_le_bytes(), |entry| entry.is_some());
+                assert!((1..=keys).all(has), "{keys} keys");
+            }
+        }
+    }
+
+    #[test]
     fn only_what_is_written_while_a_state_is_frozen_is_copied() {
         let mut machine = KeyValue::default();
         // So many keys that no part is empty: empty parts are shared anyhow.
@@ -466,7 +513,7 @@ mod tests {
             let mut sizes = vec![0; PARTS];
             for number in 0..100_000_u32 {
                 let text = alloc::format!("{name}{number}");
-                sizes[place(hash(text.as_bytes()))] += 1;
+                sizes[place(hash(text.as_bytes()), PARTS)] += 1;
             }
             let most = sizes.iter().max().copied().unwrap_or(0);
             assert!(most < 3 * 100_000 / PARTS, "{name}: {most}");
