@@ -19,6 +19,9 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// Heartbeats in a row without a request after which a leader offers rest.
 const RESTS_AFTER: u8 = 10;
+/// The same for the groups of a host. Where requests are spread over thousands, each wakes a group, and the heartbeats that
+/// follow are most of what it costs.
+const HOSTED_RESTS_AFTER: u8 = 3;
 
 /// The node on which a replica runs.
 #[derive(Clone)]
@@ -126,7 +129,10 @@ impl<A: Runnable> Assembly<A> {
             inbox,
             transport: AnyTransport(transport),
         };
-        let rests_after = has_pulses.then_some(RESTS_AFTER);
+        let rests_after = has_pulses.then_some(match is_alone {
+            true => RESTS_AFTER,
+            false => HOSTED_RESTS_AFTER,
+        });
         let running = match (is_alone, rests_after) {
             (true, Some(after)) => {
                 runtime::start_resting::<A, _>(parts, service, snapshots, after)?

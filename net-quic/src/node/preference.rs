@@ -16,8 +16,8 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::watch,
-    time::{MissedTickBehavior, interval},
+    sync::{Notify, watch},
+    time::{Instant, MissedTickBehavior, interval},
 };
 
 /// How often a leader looks whether it should go on leading.
@@ -49,6 +49,11 @@ struct Preference {
 impl Preference {
     fn weight(&self, node: NodeId) -> u32 {
         self.weights.get(&node).copied().unwrap_or_default()
+    }
+
+    fn is_best(&self, node: NodeId) -> bool {
+        let own = self.weight(node);
+        self.weights.values().all(|weight| *weight <= own)
     }
 
     /// Called while this node leads, with what it sees of the connected voters. Returns the node to hand over to.
@@ -117,18 +122,38 @@ impl Preference {
 
 /// The weights of a running node, which may be changed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Preferences(Arc<Mutex<Preference>>);
+pub(super) struct Preferences {
+    preference: Arc<Mutex<Preference>>,
+    /// Told of new weights.
+    changed: Arc<Notify>,
+}
 
 impl Preferences {
     fn with<T>(&self, work: impl FnOnce(&mut Preference) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(
+            &mut self
+                .preference
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
+    }
+
+    /// Waits until the weights or the node's status have changed, so that thousands of idle groups do not wake for each look.
+    /// Returns how many looks were left out.
+    async fn news(&self, watch: &mut Watch) -> u32 {
+        let since = Instant::now();
+        tokio::select! {
+            _ = watch.changed() => {}
+            () = self.changed.notified() => {}
+        }
+        since.elapsed().div_duration_f32(LOOK_EVERY) as u32
     }
 
     /// Hands leadership over where that is wanted, for as long as the endpoint runs.
     fn watch(
         self,
         endpoint: &Endpoint,
-        (me, watch): (NodeId, Watch),
+        (me, mut watch): (NodeId, Watch),
         handle: Handle,
         group: watch::Receiver<Option<Arc<Group>>>,
         transfers: Option<Arc<SnapshotTransfers>>,
@@ -149,7 +174,8 @@ impl Preferences {
                 }
                 let status = watch.status();
                 let Some(view) = status.log.filter(|view| view.role == LogRole::Leader) else {
-                    self.with(Preference::follows);
+                    let left_out = self.news(&mut watch).await.min(STEADY_MAX);
+                    self.with(|now| (0..=left_out).for_each(|_| now.follows()));
                     continue;
                 };
                 if status.disk_full {
@@ -163,7 +189,12 @@ impl Preferences {
                 let voters = view.peers.iter().filter(votes);
                 let voters = voters.filter(|peer| connected.contains_key(&peer.node));
                 let to = self.with(|now| now.look(me, view.last, voters));
-                let Some(to) = to else { continue };
+                let Some(to) = to else {
+                    if self.with(|now| now.is_best(me)) {
+                        self.news(&mut watch).await;
+                    }
+                    continue;
+                };
                 // It would hand leadership back.
                 if let Some(transfers) = &transfers
                     && transfers.ask_room([to]).await.get(&to) == Some(&Some(false))
@@ -206,6 +237,7 @@ impl<A: Runnable> RunningNode<A> {
             now.weights = weights;
             std::mem::replace(&mut now.is_watched, true)
         });
+        self.preferences.changed.notify_one();
         if !is_watched {
             let preferences = self.preferences.clone();
             let (handle, group) = (self.handle().clone(), self.running.group());
