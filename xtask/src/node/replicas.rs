@@ -10,8 +10,12 @@ use consensus_core::{
     GroupId,
     runtime::{self, NodeError, Runnable},
 };
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use net_quic::node::{Host, HostSettings, ReplicaSettings, RunningNode, Settings};
 use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, task::Poll};
+
+/// So many groups start at a time. A first start waits for several syncs, which the disk carries out together; each takes a thread.
+const STARTS: usize = 16;
 
 /// All replicas of a node; at least one.
 pub(super) struct Replicas<A: Runnable> {
@@ -48,8 +52,7 @@ impl<A: Runnable> Replicas<A> {
         let found = host.groups().into_iter().map(|hosted| hosted.group);
         check_number(config, found).map_err(refused)?;
         keep_number(config);
-        let mut all = Vec::new();
-        for group in config.group_ids() {
+        let start = async |group| {
             let mut settings = ReplicaSettings::new(group, config.founders());
             settings.joins = config.joins != Joins::Founds;
             settings.protocol = protocol.clone();
@@ -60,8 +63,11 @@ impl<A: Runnable> Replicas<A> {
                 ..options.clone()
             };
             let started = ready_made::start_replica(&host, settings);
-            all.push((group, started.await.map_err(refuse)?));
-        }
+            started.await.map(|replica| (group, replica))
+        };
+        let starts = stream::iter(config.group_ids()).map(start);
+        let all = starts.buffered(STARTS).try_collect().await;
+        let all = all.map_err(refuse)?;
         Ok(Self {
             all,
             host: Some(host),

@@ -2,7 +2,10 @@
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
-use futures_util::{StreamExt as _, future::try_join_all};
+use futures_util::{
+    StreamExt as _,
+    future::{join_all, try_join_all},
+};
 use net_quic::{
     Counter, Role,
     node::{Host, ReplicaNode, ReplicaSettings, StartError},
@@ -50,9 +53,10 @@ async fn groups_that_start_together_all_serve() {
     let [one, two, three] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], groups));
     let replicas = tokio::try_join!(one, two, three).unwrap();
     let started = began.elapsed();
-    for replica in replicas.0.iter().chain(&replicas.1).chain(&replicas.2) {
-        assert!(replica.wait_until_ready().await.is_some());
-    }
+    // Together: each asks its group, which would wake one after the other.
+    let all = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
+    let ready = join_all(all.map(|replica| replica.wait_until_ready())).await;
+    assert!(ready.iter().all(Option::is_some));
     let ready = began.elapsed();
     // Other tests may have given some back meanwhile.
     let each = memory().saturating_sub(before) / u64::from(3 * groups);
