@@ -4,18 +4,19 @@
 use crate::{
     algorithms::{Registry, Visitor},
     harness::{
-        Load, crashes,
+        Load, crashes, shards,
         virtual_time::{DELAY, VirtualTime},
     },
 };
 use consensus_core::{Algorithm, runtime::Runnable, sim::Counts};
 use std::{fmt::Write as _, time::Duration};
+use twophase::TwoPhase;
 
 /// The sizes of clusters that are shown.
 pub const NODES: [u16; 3] = [3, 5, 7];
 /// A disk write so short that it changes no order. What it adds to the latency gives the number of writes in
 /// sequence.
-const SYNC: Duration = Duration::from_micros(1);
+pub(crate) const SYNC: Duration = Duration::from_micros(1);
 /// Number of commits that are measured. The cheapest one counts, so that no heartbeat is included.
 const TRIES: usize = 8;
 
@@ -35,6 +36,20 @@ pub struct Cost {
     pub writes: u64,
 }
 
+impl Cost {
+    /// Of a commit that was answered after `latency`, with disks that take [`SYNC`].
+    pub(crate) fn of(latency: Duration, counts: Counts) -> Self {
+        let latency = latency.as_nanos();
+        Self {
+            delays: (latency / DELAY.as_nanos()) as u64,
+            sequential_writes: (latency % DELAY.as_nanos() / SYNC.as_nanos()) as u64,
+            messages: counts.messages,
+            bytes: counts.bytes,
+            writes: counts.syncs,
+        }
+    }
+}
+
 /// The cost of one commit of `A` with `nodes` nodes.
 ///
 /// # Errors
@@ -45,14 +60,13 @@ pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<
     let bills = bills.collect::<Result<Vec<(Duration, Counts)>, _>>()?;
     let least = |part: fn(&Counts) -> u64| bills.iter().map(|(_, counts)| part(counts)).min();
     let latency = bills.iter().map(|(latency, _)| *latency).min();
-    let latency = latency.unwrap_or_default().as_nanos();
-    Ok(Cost {
-        delays: (latency / DELAY.as_nanos()) as u64,
-        sequential_writes: (latency % DELAY.as_nanos() / SYNC.as_nanos()) as u64,
+    let counts = Counts {
         messages: least(|counts| counts.messages).unwrap_or_default(),
         bytes: least(|counts| counts.bytes).unwrap_or_default(),
-        writes: least(|counts| counts.syncs).unwrap_or_default(),
-    })
+        syncs: least(|counts| counts.syncs).unwrap_or_default(),
+        ..Counts::default()
+    };
+    Ok(Cost::of(latency.unwrap_or_default(), counts))
 }
 
 /// The cost of one commit of the algorithm that `R` calls `name`, with its default options; none when there
@@ -117,19 +131,24 @@ fn row<A: Algorithm, L: Load<A>>(nodes: u16) -> Result<Row, String> {
     })
 }
 
-/// The sheet as a Markdown table, one line for each algorithm: figures for 3, 5 and 7 nodes.
+/// The sheet as a Markdown table, one line for each algorithm, and one for two-phase commit over [`shards`]: figures for 3, 5 and 7
+/// nodes.
 ///
 /// # Errors
 /// As [`of`].
 pub fn markdown<R: Registry>() -> Result<String, String> {
-    let rows = sheet::<R>()?;
+    let mut rows = sheet::<R>()?;
+    if R::names().contains(&TwoPhase::NAME) {
+        for nodes in NODES {
+            rows.push(shards::sheet_row(nodes)?);
+        }
+    }
     let mut text = String::from(
         "| one commit of 64 bytes, N = 3 / 5 / 7 | delays | messages | bytes | forced writes | of them in sequence | failures tolerated |\n\
          |---|---|---|---|---|---|---|\n",
     );
-    for name in R::names() {
-        let rows = rows.iter().filter(|row| row.algorithm == name);
-        let rows: Vec<&Row> = rows.collect();
+    for rows in rows.chunks(NODES.len()) {
+        let name = rows[0].algorithm;
         let cell = |part: fn(&Row) -> u64| {
             let mut parts: Vec<String> = rows.iter().map(|row| part(row).to_string()).collect();
             if parts.iter().all(|part| *part == parts[0]) {

@@ -4,7 +4,8 @@
 //! takes instances of generic functions from crates below, if it finds them there. So nodes that `xtask` starts through
 //! [`start`] and [`start_replica`] are as fast as if all of it were optimised.
 
-use consensus_core::{Contract, runtime::Runnable, sim};
+use crate::replicated::OverShards;
+use consensus_core::{Contract, runtime::Runnable, sharded, sim};
 use net_quic::node::{self, Host, ReplicaSettings, RunningNode, Settings, StartError};
 use std::pin::Pin;
 
@@ -39,6 +40,14 @@ pub fn simulate<A: Runnable>(seed: u64, settings: &sim::Settings) -> sim::Outcom
     sim::run::<A>(seed, settings)
 }
 
+/// One seed of transactions over so many replicated shards.
+#[must_use]
+pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim::Outcome {
+    let workload = Box::new(sim::ListAppend::default());
+    let adjust = |options: &mut sharded::Options<_, _>| options.shards = shards;
+    sim::run_with::<OverShards>(seed, settings, &adjust, Some(workload))
+}
+
 /// The instances. Only `xtask` needs them: they would take others, such as `cargo bench`, a minute.
 #[cfg(all(feature = "ready-made", not(test)))]
 mod instances {
@@ -46,7 +55,7 @@ mod instances {
     use crate::{
         algorithms::{PlacedVisitor, Registry as _, Shipped, Visitor},
         harness::Load,
-        replicated::{OverRaft, OverShards},
+        replicated::OverRaft,
     };
     use std::hint::black_box;
 

@@ -12,6 +12,7 @@
 //! | [`election`] | virtual | a uniform delay | a constant time |
 //! | [`succession`] | virtual | a constant delay | free |
 //! | [`coordinator_killed`] | virtual | a constant delay | a constant time |
+//! | [`shards`] | virtual | a constant delay | a constant time |
 //! | [`crashes`] | virtual | a constant delay, some nodes gone | free |
 
 pub mod coordinator_killed;
@@ -23,6 +24,7 @@ mod load;
 pub mod locks;
 pub mod partial;
 pub mod quic;
+pub mod shards;
 pub mod sites;
 pub mod succession;
 mod timers;

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-use bench::algorithms::Shipped;
+use bench::{
+    algorithms::Shipped,
+    harness::shards::{self, Outage},
+};
 use std::{env, fs};
 
 const BEGIN: &str = "<!-- cost sheet -->\n";
@@ -20,4 +23,29 @@ fn readme_shows_the_cost_sheet_as_it_is_counted() {
     } else {
         assert_eq!(shown.trim(), sheet.trim(), "UPDATE_EXPECT=1 rewrites it");
     }
+}
+
+/// Replication makes a transaction dearer, and lets it outlive its coordinator.
+#[test]
+fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only() {
+    let rows = shards::rows().unwrap();
+    println!("{}", shards::render(&rows));
+    let costs = rows.iter().map(|row| row.cost);
+    let costs = costs.map(|it| (it.delays, it.sequential_writes, it.messages, it.writes));
+    let counted = [
+        (2, 1, 6, 3),
+        (2, 1, 9, 3),
+        (6, 2, 37, 15),
+        (6, 2, 56, 21),
+        (2, 2, 4, 5),
+        (2, 0, 4, 0),
+        (8, 0, 20, 0),
+    ];
+    assert_eq!(costs.collect::<Vec<_>>(), counted);
+    let election = *raft::Options::default().election_timeout.end();
+    for row in &rows[..4] {
+        let is_short = matches!(row.outage, Some(Outage::Ends { median, .. }) if median < election);
+        assert!(is_short, "{row:?}");
+    }
+    assert_eq!(rows[4].outage, Some(Outage::Lasts { in_doubt: 1 }));
 }

@@ -44,21 +44,9 @@
 //!
 //! # What it costs
 //!
-//! Counted in the simulator: three replicas of each shard, two shards led by different machines, and a client
-//! that calls the machine that leads the first. Its own way there is not included.
-//!
-//! | transaction | message delays | forced writes, one after the other | in all | messages in all |
-//! |---|---|---|---|---|
-//! | one command in one Raft group | 2 | 1 | 3 | 6 |
-//! | writes to one shard | 2 | 1 | 3 | 9 |
-//! | writes to two shards | 6 | 2 | 15 | 37 |
-//! | writes to three shards | 6 | 2 | 20 | 52 |
-//! | reads of one shard | 2 | 0 | 0 | 4 |
-//! | reads of two shards | 8 | 0 | 0 | 20 |
-//! | two-phase commit of two machines, not replicated | 2 | 2 | 4 | 4 |
-//!
-//! Delays are counted until the client has its answer, everything else until nothing is left to do. A test in
-//! `twophase` keeps the numbers of shards.
+//! A transaction in one shard takes two message delays, as a command of one Raft group does. Over several shards it takes six, and
+//! two forced writes one after the other. `cargo xtask reproduce --only shards` counts messages and writes too, and how long keys are
+//! blocked when the coordinator dies.
 //!
 //! # Limits
 //!

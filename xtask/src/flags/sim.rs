@@ -22,6 +22,11 @@ pub(crate) struct SimFlags {
           hide_possible_values = true)]
     pub(crate) coordinator: Coordinator,
 
+    /// Shards of twophase, each a Raft group. A machine holds replicas of several, which fail together with it and with its disk
+    #[arg(long, value_name = "N", conflicts_with_all = ["coordinator", "playground"],
+          value_parser = value::count::<u16>(1..=64))]
+    pub(crate) shards: Option<u16>,
+
     /// How many seeds, from 1 upwards
     #[arg(long, value_name = "N", default_value_t = 1000, conflicts_with = "seed",
           value_parser = value::count::<u64>(1..=u64::MAX))]

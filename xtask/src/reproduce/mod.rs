@@ -14,7 +14,7 @@ use crate::{
     flags::ReproduceFlags,
 };
 use anyhow::Context as _;
-use bench::harness::coordinator_killed;
+use bench::harness::{coordinator_killed, shards};
 use consensus_core::sorted::SortedMap;
 use std::{fmt::Write as _, sync::Mutex, thread};
 use table::{Ruling, Table};
@@ -56,6 +56,17 @@ message takes 1 ms and a sync 0.1 ms. *Blocks*: for longer than a minute, until 
 then it ends as said. *Diverges*: one commits what another aborts. [GrayLamport06 §3.3], [Skeen81], [KeidarDolev98].
 ";
 
+const SHARDS: &str = "Atomicity over replicated shards";
+const SHARDS_NOTE: &str = "\
+Not published: two-phase commit whose participants and coordinators are Raft groups, as in CockroachDB and TiDB, beside one such
+group and the plain protocol. Three machines hold a replica of every shard, and each shard of a transaction is led by another one.
+The client calls the machine that coordinates; its own way is not counted. Delays and writes in sequence are counted until it has
+its answer, the rest until nothing is left to do, so syncs include those of records that are not forced. *Blocked*: that machine dies
+for good, after each step of the transaction in turn and in five clusters; the median and the longest time until another client has
+written the same keys. Without replicas one of the keys is gone with the machine, and the other stays locked while its node is *in
+doubt*. A message takes 1 ms, an election timeout 150 to 300 ms.
+";
+
 /// The command.
 pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
     let titles = titles()?;
@@ -89,7 +100,8 @@ pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
 /// All titles.
 fn titles() -> anyhow::Result<Vec<String>> {
     let tables = TABLES.into_iter().map(|text| Ok(Table::read(text)?.title));
-    tables.chain([Ok(KILLED.to_owned())]).collect()
+    let own = [KILLED, SHARDS].map(|title| Ok(title.to_owned()));
+    tables.chain(own).collect()
 }
 
 /// Result of one measurement.
@@ -161,6 +173,10 @@ fn page(only: &str) -> anyhow::Result<(String, Vec<String>)> {
         let rows = coordinator_killed::rows().map_err(anyhow::Error::msg)?;
         let table = coordinator_killed::render(&rows);
         write!(page, "\n## {KILLED}\n\n{KILLED_NOTE}\n{table}\n")?;
+    }
+    if SHARDS.to_lowercase().contains(&only) {
+        let table = shards::render(&shards::rows().map_err(anyhow::Error::msg)?);
+        write!(page, "\n## {SHARDS}\n\n{SHARDS_NOTE}\n{table}\n")?;
     }
     Ok((page, failed))
 }

@@ -26,6 +26,9 @@ impl Default for Simulation {
 pub(crate) struct Run {
     /// Its name.
     pub(crate) algorithm: String,
+    /// Over how many replicated shards; left out without them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shards: Option<u16>,
     /// Whether the faults stay within the algorithm's assumptions.
     pub(crate) assumptions: Assumptions,
     /// How many seeds were run.
@@ -147,7 +150,9 @@ impl Run {
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}: {}", self.algorithm, self.summary())?;
+        let over = self.shards.map(|shards| format!(" --shards {shards}"));
+        let over = over.unwrap_or_default();
+        writeln!(f, "{}{over}: {}", self.algorithm, self.summary())?;
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
         let mut struck = self.faults.clone();
         struck.retain(|_, times| *times > 0);

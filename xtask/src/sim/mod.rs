@@ -12,11 +12,12 @@ use crate::{
 };
 use bench::{
     algorithms::{Registry, Visitor},
-    harness::{AtomicCommitLoad, Load},
+    harness::Load,
     ready_made,
-    replicated::OverRaft,
+    replicated::{OverRaft, OverShards},
 };
 use consensus_core::{
+    Algorithm as _,
     fault::{FaultError, FaultKind},
     runtime::Runnable,
     sim::{KINDS, Settings},
@@ -24,6 +25,7 @@ use consensus_core::{
 use json::{Assumptions, Run, Simulation};
 use seeds::Tally;
 use std::ops::Range;
+use twophase::TwoPhase;
 
 /// The command.
 pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
@@ -44,7 +46,8 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             results: Vec::new(),
         };
         match flags.coordinator {
-            Coordinator::Replicated => one.visit::<OverRaft, AtomicCommitLoad>(),
+            _ if flags.shards.is_some() => one.simulate::<OverShards>(),
+            Coordinator::Replicated => one.simulate::<OverRaft>(),
             Coordinator::Together | Coordinator::Apart => {
                 R::named(name, &mut one);
             }
@@ -93,6 +96,11 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
 /// # Errors
 /// A refusal when one of the chosen algorithms, or the page, has no such coordinator.
 fn possible(flags: &SimFlags, chosen: &[&str]) -> anyhow::Result<()> {
+    if flags.shards.is_some() && chosen != [TwoPhase::NAME] {
+        return Err(refusal(
+            "--shards: only two-phase commit has shards; add `--algorithm twophase`",
+        ));
+    }
     let is_possible = match flags.coordinator {
         Coordinator::Together => return Ok(()),
         Coordinator::Apart => false,
@@ -194,6 +202,9 @@ impl One<'_> {
         if self.flags.coordinator == Coordinator::Replicated {
             line.push_str(" --coordinator replicated");
         }
+        if let Some(shards) = self.flags.shards {
+            line.push_str(&format!(" --shards {shards}"));
+        }
         if let Some(nodes) = self.flags.nodes {
             line.push_str(&format!(" --nodes {nodes}"));
         }
@@ -216,14 +227,19 @@ impl One<'_> {
     ) {
         let seeds = self.seeds();
         let count = seeds.end - seeds.start;
-        let mut progress = Progress::new(A::NAME, count, "seeds");
+        let shards = self.flags.shards;
+        let name = shards.map_or(A::NAME, |_| TwoPhase::NAME);
+        let mut progress = Progress::new(name, count, "seeds");
         let mut tally = Tally::default();
         if faults.is_some() {
             tally.ask_for(&settings.faults);
         }
         let spent = seeds::each(
             seeds,
-            |seed| ready_made::simulate::<A>(seed, settings),
+            |seed| match shards {
+                Some(shards) => ready_made::simulate_shards(seed, settings, shards),
+                None => ready_made::simulate::<A>(seed, settings),
+            },
             |outcome| {
                 if self.flags.trace {
                     seeds::show_trace(&outcome, self.flags.json);
@@ -235,20 +251,19 @@ impl One<'_> {
                 );
             },
         );
-        let run = tally.finish(A::NAME, assumptions, spent, |seed| {
-            self.replay(A::NAME, faults, seed)
+        let mut run = tally.finish(name, assumptions, spent, |seed| {
+            self.replay(name, faults, seed)
         });
+        run.shards = shards;
         progress.end(&run.summary());
         if !self.flags.json {
             crate::output::show!("{run}");
         }
         self.results.push(run);
     }
-}
 
-impl Visitor for One<'_> {
     /// An algorithm with known failures outside of its assumptions runs there too, unless `--faults` is given.
-    fn visit<A: Runnable, L: Load<A>>(&mut self) {
+    fn simulate<A: Runnable>(&mut self) {
         let settings = self.settings.clone();
         let fails_outside = !A::EXPECTED.is_empty();
         if self.flags.faults.is_some() {
@@ -270,6 +285,12 @@ impl Visitor for One<'_> {
             let words = words_of(&PARTITIONS);
             self.seeds_of::<A>(&outside, Some(&words), Assumptions::Outside);
         }
+    }
+}
+
+impl Visitor for One<'_> {
+    fn visit<A: Runnable, L: Load<A>>(&mut self) {
+        self.simulate::<A>();
     }
 }
 

@@ -116,6 +116,7 @@ impl Tally {
     ) -> Run {
         Run {
             algorithm: algorithm.to_owned(),
+            shards: None,
             assumptions,
             seeds: self.seeds,
             events: self.events,

@@ -69,3 +69,22 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("unchecked"), "{reasons}");
 }
+
+#[test]
+fn shards_are_simulated_for_two_phase_commit_alone() {
+    let sim = |line: &str| xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let run = &json["runs"][0];
+    assert_eq!(
+        (&run["algorithm"], &run["shards"]),
+        (&"twophase".into(), &4.into())
+    );
+    let judged = &run["checks"]["strict_serializability"];
+    assert!(judged.as_u64() > Some(0), "{run}");
+
+    let refused = sim("sim --shards 4");
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("add `--algorithm twophase`"));
+}

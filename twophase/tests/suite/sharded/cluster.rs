@@ -1,6 +1,6 @@
 //! Three machines that host three shards, for stories that a test tells step by step.
 
-use super::{ShardOptions, Shards, ledger::number};
+use super::{ShardOptions, Shards};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Members, NodeId, Protocol as _, Sequence, Time, Wire as _,
@@ -13,8 +13,8 @@ use consensus_core::{
 use std::{collections::BTreeMap, time::Duration};
 
 pub(super) const DELAY: Duration = Duration::from_millis(1);
-/// Short enough to change no order, so that the time of an answer shows its delays and syncs.
-pub(super) const SYNC: Duration = Duration::from_micros(1);
+/// Short enough to change no order.
+const SYNC: Duration = Duration::from_micros(1);
 
 /// Three machines without other faults than those that a test makes.
 pub(super) struct Cluster {
@@ -122,6 +122,11 @@ impl Cluster {
         }
         hosts
     }
+}
+
+fn number(value: Option<&Bytes>) -> i64 {
+    let text = value.map_or("0".into(), |value| String::from_utf8_lossy(value));
+    text.parse().expect("accounts hold numbers")
 }
 
 /// A key of each shard.

@@ -3,25 +3,21 @@
 mod alone;
 mod cluster;
 mod example;
-mod ledger;
 mod machine;
 mod meetings;
 mod rest;
 mod slow_link;
 
-use bytes::Bytes;
-use cluster::{Cluster, DELAY, SYNC, add, keys};
+use cluster::{Cluster, DELAY, add, keys};
 use consensus_core::{
     NodeId,
-    contract::atomic_commit::Vote,
     fault::FaultKind,
     sharded::{
         Options, Sharded,
         store::{Operation, Outcome, Step},
     },
-    sim::{self, Keep, Settings, measure::Laboratory, run_with},
+    sim::{self, Keep, ListAppend, Settings, run_with},
 };
-use ledger::Ledger;
 use raft::Raft;
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 use twophase::TwoPhase;
@@ -30,7 +26,7 @@ type Shards = Sharded<Raft, TwoPhase>;
 type ShardOptions = Options<Raft, TwoPhase>;
 
 fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
-    let workload = Box::new(Ledger::default());
+    let workload = Box::new(ListAppend::default());
     run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
 }
 
@@ -194,103 +190,6 @@ fn a_long_write_is_delayed_by_a_crash_no_more_than_a_short_one() {
     };
     let (short, long) = (took(1), took(400_000));
     assert!(long <= short + DELAY * 10, "{long:?}, and not {short:?}");
-}
-
-/// What one transaction costs when nothing else happens.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Cost {
-    /// Until the client has its answer, its own way to the machine not included.
-    delays: u128,
-    syncs_in_a_row: u128,
-    /// Until nothing is left to do.
-    messages: u64,
-    syncs: u64,
-}
-
-/// The cost of an operation on the keys of the first `shards` shards, each led by another machine, at the
-/// machine that leads the first.
-fn cost(shards: usize, operation: &dyn Fn(&[Bytes]) -> Operation) -> Cost {
-    let mut options = ShardOptions::default();
-    // No heartbeat comes between.
-    options.group.heartbeat = Duration::from_secs(100);
-    options.group.election_timeout = Duration::from_secs(300)..=Duration::from_secs(400);
-    for seed in 0.. {
-        let mut cluster = Cluster::new(seed, options.clone(), Duration::from_secs(1_990));
-        let hosts = cluster.hosts();
-        let places: Vec<usize> = hosts.values().map(|(place, _)| *place).collect();
-        if places.len() < 3 || (shards > 1 && places[0] == places[1]) {
-            continue;
-        }
-        let operation = operation(&keys()[..shards]);
-        // The shards get to know each other.
-        let first = cluster.call(places[0], 1, &operation);
-        cluster.answer(first);
-        cluster.pass(Duration::from_secs(2));
-        let (before, began) = (cluster.world.counts(), cluster.world.now());
-        let second = cluster.call(places[0], 2, &operation);
-        let (answered, _) = cluster.answer(second);
-        cluster.pass(Duration::from_secs(1));
-        let counts = cluster.world.counts().since(before);
-        let taken = answered.since(began).as_nanos();
-        return Cost {
-            delays: taken / DELAY.as_nanos(),
-            syncs_in_a_row: taken % DELAY.as_nanos() / SYNC.as_nanos(),
-            messages: counts.messages,
-            syncs: counts.syncs,
-        };
-    }
-    unreachable!("some seed spreads the leaders")
-}
-
-/// Two-phase commit between two machines whose logs are not replicated.
-fn plain() -> Cost {
-    let laboratory = Laboratory {
-        nodes: 2,
-        options: twophase::Options::default(),
-        delay: DELAY,
-        sync: SYNC,
-        settle: DELAY * 50,
-        ..Laboratory::default()
-    };
-    let yes = |node| (NodeId(node), Vote::Yes { redo: Bytes::new() });
-    let bill = laboratory
-        .transact::<TwoPhase>(&[yes(1), yes(2)])
-        .expect("nothing stands in the way");
-    Cost {
-        delays: bill.answered.as_nanos() / DELAY.as_nanos(),
-        syncs_in_a_row: bill.answered.as_nanos() % DELAY.as_nanos() / SYNC.as_nanos(),
-        messages: bill.messages(),
-        syncs: bill.counts.iter().map(|counts| counts.syncs).sum(),
-    }
-}
-
-/// The table in the documentation of `consensus_core::sharded`.
-#[test]
-fn what_atomicity_over_replicated_shards_costs() {
-    let write = |keys: &[Bytes]| add(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>());
-    let read = |keys: &[Bytes]| Operation::Read {
-        keys: keys.to_vec(),
-    };
-    let costs = [
-        plain(),
-        cost(1, &write),
-        cost(2, &write),
-        cost(3, &write),
-        cost(1, &read),
-        cost(2, &read),
-    ];
-    println!("{costs:#?}");
-    let numbers = costs.map(|cost| (cost.delays, cost.syncs_in_a_row, cost.messages, cost.syncs));
-    assert_eq!(
-        numbers[1..],
-        [
-            (2, 1, 9, 3),
-            (6, 2, 37, 15),
-            (6, 2, 52, 20),
-            (2, 0, 4, 0),
-            (8, 0, 20, 0)
-        ]
-    );
 }
 
 #[cfg(feature = "faults")]

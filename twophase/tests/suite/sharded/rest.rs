@@ -1,7 +1,7 @@
 //! Machines whose shards have nothing to do, and machines that are about to stop.
 
 use super::{
-    Ledger, ShardOptions, Shards,
+    ListAppend, ShardOptions, Shards,
     cluster::{Cluster, DELAY, add, keys},
 };
 use bytes::Bytes;
@@ -55,7 +55,7 @@ fn shards_that_rest_are_strictly_serializable() {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),
         };
-        let workload = Box::new(Ledger::default());
+        let workload = Box::new(ListAppend::default());
         let settings = Settings::default();
         let outcome = run_hosted::<Shards>(seed, &settings, &|_| {}, prepare, Some(workload), None);
         let violation = &outcome.violation;

@@ -1,31 +1,38 @@
 //! A workload whose history shows whether transactions over shards are strictly serializable.
 
-use bytes::Bytes;
-use consensus_core::{
+use super::{chance::Chance, workload::Workload};
+use crate::{
     Time, Violation, Wire as _,
     check::serializable::{self, Entry},
     kv::encode,
     service::Answer,
     sharded::store::{Item, Operation, Outcome, Step},
-    sim::{Chance, Workload},
+    sorted::SortedMap,
 };
-use std::collections::BTreeMap;
+use alloc::{
+    format,
+    string::{String, ToString as _},
+    vec,
+    vec::Vec,
+};
+use bytes::Bytes;
 
 const LISTS: u64 = 5;
 const ACCOUNTS: u64 = 5;
 
-/// Transfers between accounts on all shards, appends to lists, and reads of all of them at once.
+/// The workload of [`Sharded`](crate::sharded::Sharded): transfers between accounts on all shards, appends to lists, and reads of all
+/// of them at once.
 ///
 /// Every transaction appends its number to a list, so that a read shows the order in which they took effect.
 /// The account `total` holds what was ever paid in.
-#[derive(Default)]
-pub(super) struct Ledger {
+#[derive(Debug, Default)]
+pub struct ListAppend {
     newest: u64,
-    entries: BTreeMap<u64, Entry>,
+    entries: SortedMap<u64, Entry>,
     /// What each client is waiting for: the number of its transaction, and the keys that it reads.
-    pending: BTreeMap<u32, (u64, Option<Vec<Bytes>>)>,
+    pending: SortedMap<u32, (u64, Option<Vec<Bytes>>)>,
     /// The lists that each client has read last, with their versions.
-    seen: BTreeMap<u32, Vec<(u64, Item)>>,
+    seen: SortedMap<u32, Vec<(u64, Item)>>,
     snapshots: u64,
     broken: Option<Violation>,
 }
@@ -58,12 +65,12 @@ fn elements(value: Option<&Bytes>) -> Vec<u64> {
     numbers.iter().map(|n| u64::from_le_bytes(*n)).collect()
 }
 
-pub(super) fn number(value: Option<&Bytes>) -> i64 {
+fn number(value: Option<&Bytes>) -> i64 {
     let text = value.map_or("0".into(), |value| String::from_utf8_lossy(value));
     text.parse().expect("accounts hold numbers")
 }
 
-impl Ledger {
+impl ListAppend {
     fn begin(&mut self, client: u32, now: Time, reads: Option<Vec<Bytes>>) -> &mut Entry {
         self.newest += 1;
         self.pending.insert(client, (self.newest, reads));
@@ -97,7 +104,7 @@ impl Ledger {
     }
 }
 
-impl Workload for Ledger {
+impl Workload for ListAppend {
     fn next(&mut self, client: u32, now: Time, chance: &mut Chance) -> Bytes {
         let dice = chance.below(100);
         if dice < 25 {

@@ -1,0 +1,341 @@
+//! What atomicity over replicated shards costs, beside one Raft group and plain two-phase commit: when nothing fails, and when the
+//! machine dies that coordinates. Runs in virtual time: exact, and the same on every machine.
+//!
+//! A client calls the machine that leads the first shard, and every other shard is led by another machine. The client's own way is
+//! not counted.
+
+mod calls;
+
+use super::coordinator_killed::WATCHED;
+use crate::{
+    app::{bank, kv},
+    cost::{self, Cost},
+    recorder::Outcome,
+    replicated::OverShards,
+};
+use bytes::Bytes;
+use calls::{Calls, Subject};
+use comfy_table::{Table, presets};
+use consensus_core::{
+    Algorithm as _, NodeId, Protocol as _, Wire as _,
+    kv::{encode, put},
+    service::Answer,
+    sharded::{
+        self,
+        store::{self, Operation, Step, shard_of},
+    },
+    sim::World,
+    sorted::SortedSet,
+};
+use raft::Raft;
+use std::{fmt, time::Duration};
+use twophase::TwoPhase;
+
+/// How many shards the cluster has.
+const SHARDS: u16 = 3;
+/// In how many clusters the coordinator dies.
+const DRAWS: u64 = 5;
+/// What a transaction writes to each of its participants.
+const VALUE: Bytes = Bytes::from_static(&[7; 64]);
+
+/// How long the keys of a transaction cannot be written after its coordinator has died: at each of its steps, in several clusters
+/// whose election timeouts are drawn differently.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outage {
+    /// Until another client's transaction on the same keys is committed.
+    Ends {
+        /// Of all these deaths.
+        median: Duration,
+        /// Of all these deaths.
+        longest: Duration,
+    },
+    /// Longer than [`WATCHED`], after one of them at least.
+    Lasts {
+        /// Nodes that are still in doubt then, and hold their locks.
+        in_doubt: usize,
+    },
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ends { median, longest } => {
+                write!(
+                    f,
+                    "{} ms, at most {}",
+                    median.as_millis(),
+                    longest.as_millis()
+                )
+            }
+            Self::Lasts { in_doubt } => write!(f, "for good; {in_doubt} in doubt"),
+        }
+    }
+}
+
+/// One kind of transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Row {
+    /// What it is, in words.
+    pub name: &'static str,
+    /// When nothing fails.
+    pub cost: Cost,
+    /// None for a read, which holds nothing that another would wait for.
+    pub outage: Option<Outage>,
+}
+
+/// All rows.
+///
+/// # Errors
+/// When a property is violated, or a transaction fails although no machine does.
+pub fn rows() -> Result<Vec<Row>, String> {
+    Ok(vec![
+        writing("one command in one Raft group", &OneGroup)?,
+        writing("writes to one shard", &Shards::writing(1))?,
+        writing("writes to two shards", &Shards::writing(2))?,
+        writing("writes to three shards", &Shards::writing(3))?,
+        writing("two-phase commit of two machines, not replicated", &Plain)?,
+        reading("reads of one shard", 1)?,
+        reading("reads of two shards", 2)?,
+    ])
+}
+
+fn writing(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
+    Ok(Row {
+        name,
+        cost: calls::cost(subject)?,
+        outage: Some(outage(subject)?),
+    })
+}
+
+fn reading(name: &'static str, shards: u16) -> Result<Row, String> {
+    let subject = Shards {
+        reads: true,
+        ..Shards::writing(shards)
+    };
+    Ok(Row {
+        name,
+        cost: calls::cost(&subject)?,
+        outage: None,
+    })
+}
+
+/// The line of the [cost sheet](cost::markdown) for a transaction over two shards that have a replica on each of `nodes` machines.
+///
+/// # Errors
+/// As [`rows`].
+pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
+    let subject = Shards {
+        nodes,
+        ..Shards::writing(2)
+    };
+    let mut survived = 0;
+    let mut calls = Calls::settled(&subject, 0)?;
+    for victim in 1..nodes {
+        calls.kill(NodeId(victim));
+        if calls.write_again(WATCHED / 10)?.is_none() {
+            break;
+        }
+        survived = victim;
+    }
+    Ok(cost::Row {
+        algorithm: "twophase over 2 shards",
+        nodes,
+        cost: calls::cost(&subject)?,
+        survived,
+    })
+}
+
+/// Kills the coordinator's machine after each step of a transaction in turn.
+fn outage(subject: &impl Subject) -> Result<Outage, String> {
+    let mut waits = Vec::new();
+    let mut seed = 0;
+    for _ in 0..DRAWS {
+        let mut blocked = None;
+        for steps in 0.. {
+            let mut calls = Calls::settled(subject, seed)?;
+            seed = calls.seed;
+            if !calls.kill_after(steps)? {
+                break;
+            }
+            match calls.write_again(WATCHED)? {
+                Some(after) => waits.push(after),
+                None => blocked = blocked.max(Some(calls.in_doubt())),
+            }
+        }
+        if let Some(in_doubt) = blocked {
+            return Ok(Outage::Lasts { in_doubt });
+        }
+        seed += 1;
+    }
+    waits.sort_unstable();
+    // Each draw has a death before the first step.
+    Ok(Outage::Ends {
+        median: waits[waits.len() / 2],
+        longest: waits[waits.len() - 1],
+    })
+}
+
+/// The table as text, for a terminal or a page.
+#[must_use]
+pub fn render(rows: &[Row]) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_MARKDOWN);
+    table.set_header([
+        "transaction",
+        "delays",
+        "messages",
+        "disk syncs",
+        "of them in sequence",
+        "blocked when the coordinator dies",
+    ]);
+    for Row { name, cost, outage } in rows {
+        let counts = [
+            cost.delays,
+            cost.messages,
+            cost.writes,
+            cost.sequential_writes,
+        ];
+        let mut line = vec![(*name).to_owned()];
+        line.extend(counts.map(|count| count.to_string()));
+        line.push(outage.map_or_else(|| "–".to_owned(), |outage| outage.to_string()));
+        table.add_row(line);
+    }
+    table.to_string()
+}
+
+/// A group in which no heartbeat comes between the messages of a transaction.
+fn quiet_group() -> raft::Options {
+    raft::Options {
+        heartbeat: Duration::from_secs(100),
+        election_timeout: Duration::from_secs(300)..=Duration::from_secs(400),
+        ..raft::Options::default()
+    }
+}
+
+struct OneGroup;
+
+impl Subject for OneGroup {
+    type Algorithm = Raft;
+
+    fn nodes(&self) -> u16 {
+        3
+    }
+
+    fn quiet(&self) -> raft::Options {
+        quiet_group()
+    }
+
+    fn coordinator(&self, world: &World<Raft>) -> Option<NodeId> {
+        world.protocol(NodeId(1))?.leader()
+    }
+
+    fn body(&self, _: u64) -> Bytes {
+        put(b"key", &VALUE)
+    }
+
+    fn is_done(&self, answer: &Answer) -> bool {
+        kv::outcome(answer) == Outcome::Done
+    }
+}
+
+struct Plain;
+
+impl Subject for Plain {
+    type Algorithm = TwoPhase;
+
+    fn nodes(&self) -> u16 {
+        2
+    }
+
+    fn quiet(&self) -> twophase::Options {
+        twophase::Options::default()
+    }
+
+    fn coordinator(&self, _: &World<TwoPhase>) -> Option<NodeId> {
+        Some(NodeId(1))
+    }
+
+    fn body(&self, number: u64) -> Bytes {
+        bank::body(&bank::transfer(self.nodes(), 1, number, VALUE))
+    }
+
+    fn is_done(&self, answer: &Answer) -> bool {
+        bank::outcome(answer) == Outcome::Done
+    }
+}
+
+/// A transaction on one key of each of the first shards.
+struct Shards {
+    nodes: u16,
+    keys: Vec<Bytes>,
+    reads: bool,
+}
+
+impl Shards {
+    fn writing(shards: u16) -> Self {
+        let key_of = |shard| {
+            let mut keys = (0..).map(|number| Bytes::from(format!("key {number}")));
+            keys.find(|key| shard_of(key, SHARDS) == NodeId(shard))
+        };
+        Self {
+            nodes: 3,
+            keys: (1..=shards).filter_map(key_of).collect(),
+            reads: false,
+        }
+    }
+}
+
+impl Subject for Shards {
+    type Algorithm = OverShards;
+
+    fn nodes(&self) -> u16 {
+        self.nodes
+    }
+
+    fn quiet(&self) -> sharded::Options<Raft, TwoPhase> {
+        sharded::Options {
+            group: quiet_group(),
+            ..self.options()
+        }
+    }
+
+    fn options(&self) -> sharded::Options<Raft, TwoPhase> {
+        sharded::Options {
+            shards: SHARDS,
+            ..sharded::Options::default()
+        }
+    }
+
+    fn coordinator(&self, world: &World<OverShards>) -> Option<NodeId> {
+        let host = |shard: usize| {
+            world.members().iter().find(|machine| {
+                let status = world.protocol(*machine).map(OverShards::status);
+                let mut hosted = status.into_iter().flatten().filter(|it| it.node.is_some());
+                hosted.any(|it| usize::from(it.shard.0) == shard)
+            })
+        };
+        let hosts: SortedSet<_> = (1..=self.keys.len()).filter_map(host).collect();
+        host(1).filter(|_| hosts.len() == self.keys.len())
+    }
+
+    fn body(&self, _: u64) -> Bytes {
+        let keys = self.keys.clone();
+        if self.reads {
+            return encode(&Operation::Read { keys });
+        }
+        let put = |key| Step::Put { key, value: VALUE };
+        let steps = keys.into_iter().map(put).collect();
+        encode(&Operation::Transact { steps })
+    }
+
+    fn is_done(&self, answer: &Answer) -> bool {
+        let Answer::Done(body) = answer else {
+            return false;
+        };
+        matches!(
+            store::Outcome::decode(body.clone()),
+            Ok(store::Outcome::Committed { .. } | store::Outcome::Values { .. })
+        )
+    }
+}

@@ -1,0 +1,230 @@
+//! A simulated cluster with its services, and two clients that call it.
+
+use crate::{cost::Cost, harness::virtual_time::DELAY};
+use bytes::Bytes;
+use consensus_core::{
+    Algorithm, ClientId, Contract, Members, NodeId, Sequence, Time,
+    service::{Answer, Call, CallId},
+    sim::{Keep, World, WorldConfig},
+};
+use std::time::Duration;
+
+/// Longer than any election with default options.
+const SETTLE: Duration = Duration::from_secs(2);
+/// The same for groups whose heartbeats are rare.
+const SETTLE_QUIET: Duration = Duration::from_secs(1_990);
+/// After so many delays nothing is left to do for a transaction.
+const OVER: u32 = 15;
+/// Seeds that are tried until the leaders are on the machines that a subject wants.
+const SEEDS: u64 = 100;
+
+/// The client whose transaction is measured, and the one that comes after it.
+const CLIENTS: [ClientId; 2] = [ClientId(1), ClientId(2)];
+
+type Options<S> = <<S as Subject>::Algorithm as Algorithm>::Options;
+
+/// A cluster, and the one transaction that its clients repeat.
+pub(super) trait Subject {
+    type Algorithm: Algorithm;
+
+    fn nodes(&self) -> u16;
+
+    fn options(&self) -> Options<Self> {
+        Default::default()
+    }
+
+    /// Options with which nothing is sent but what a transaction needs.
+    fn quiet(&self) -> Options<Self>;
+
+    /// The machine to call. None while leaders are not where they are wanted.
+    fn coordinator(&self, world: &World<Self::Algorithm>) -> Option<NodeId>;
+
+    /// The body of the call of that number.
+    fn body(&self, number: u64) -> Bytes;
+
+    fn is_done(&self, answer: &Answer) -> bool;
+}
+
+/// What the transaction costs when nothing else happens.
+pub(super) fn cost(subject: &impl Subject) -> Result<Cost, String> {
+    let mut calls = Calls::new(subject, &subject.quiet(), SETTLE_QUIET, 0)?;
+    let before = calls.world.counts();
+    let latency = calls.transact()?;
+    calls.pass(SETTLE / 2)?;
+    Ok(Cost::of(latency, calls.world.counts().since(before)))
+}
+
+pub(super) struct Calls<'a, S: Subject> {
+    subject: &'a S,
+    world: World<S::Algorithm>,
+    pub(super) seed: u64,
+    coordinator: NodeId,
+    made: u64,
+}
+
+impl<'a, S: Subject> Calls<'a, S> {
+    /// With default options, and the first seed from `first` on that puts the leaders where they are wanted.
+    pub(super) fn settled(subject: &'a S, first: u64) -> Result<Self, String> {
+        Self::new(subject, &subject.options(), SETTLE, first)
+    }
+
+    /// A cluster whose nodes have got to know each other by a first transaction.
+    fn new(
+        subject: &'a S,
+        options: &Options<S>,
+        settle: Duration,
+        first: u64,
+    ) -> Result<Self, String> {
+        let members = Members::new((1..=subject.nodes()).map(NodeId));
+        let members = members.map_err(|error| error.to_string())?;
+        for seed in first..first + SEEDS {
+            let mut config = WorldConfig::constant(DELAY, crate::cost::SYNC);
+            config.wire = true;
+            let mut calls = Self {
+                subject,
+                world: World::new(seed, members.clone(), options.clone(), config)?,
+                seed,
+                coordinator: NodeId(1),
+                made: 0,
+            };
+            for place in 0..members.count() {
+                calls.world.start(place).map_err(|it| it.to_string())?;
+            }
+            calls.pass(settle)?;
+            if let Some(coordinator) = subject.coordinator(&calls.world) {
+                calls.coordinator = coordinator;
+                calls.open_sessions()?;
+                calls.transact()?;
+                calls.pass(SETTLE / 4)?;
+                return Ok(calls);
+            }
+        }
+        Err("no seed puts the leaders where they are wanted".to_owned())
+    }
+
+    fn open_sessions(&mut self) -> Result<(), String> {
+        if S::Algorithm::CONTRACT == Contract::ReplicatedLog {
+            for client in CLIENTS {
+                self.send(self.coordinator, client, Sequence(0), Bytes::new())?;
+            }
+        }
+        self.pass(DELAY * OVER)
+    }
+
+    fn send(
+        &mut self,
+        node: NodeId,
+        client: ClientId,
+        sequence: Sequence,
+        body: Bytes,
+    ) -> Result<CallId, String> {
+        self.made += 1;
+        let id = CallId(self.made);
+        let call = Call {
+            id,
+            client,
+            sequence,
+            body,
+        };
+        let called = self.world.call(place(node), call);
+        called.map(|_| id).map_err(|it| it.to_string())
+    }
+
+    fn call(&mut self, node: NodeId, client: ClientId) -> Result<CallId, String> {
+        let number = self.made + 1;
+        self.send(node, client, Sequence(number), self.subject.body(number))
+    }
+
+    /// Takes the next step unless it lies after `end`. Whether it did.
+    fn step(&mut self, end: Time) -> Result<bool, String> {
+        let is_due = self.world.next().is_some_and(|next| next <= end);
+        if is_due {
+            self.world.step().map_err(|it| it.to_string())?;
+        }
+        Ok(is_due)
+    }
+
+    fn pass(&mut self, time: Duration) -> Result<(), String> {
+        let end = self.world.now() + time;
+        // The clock stands still between events.
+        self.world.call_at(end, 0);
+        while self.step(end)? {}
+        Ok(())
+    }
+
+    /// Whether the call is done by `end`.
+    fn is_done(&mut self, call: CallId, end: Time) -> Result<bool, String> {
+        loop {
+            let mut answers = self.world.take_answers().into_iter();
+            if let Some((_, _, answer)) = answers.find(|(_, id, _)| *id == call) {
+                return Ok(self.subject.is_done(&answer));
+            }
+            if !self.step(end)? {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// The first client's transaction, and how long it took.
+    fn transact(&mut self) -> Result<Duration, String> {
+        let began = self.world.now();
+        let call = self.call(self.coordinator, CLIENTS[0])?;
+        match self.is_done(call, began + SETTLE)? {
+            true => Ok(self.world.now().since(began)),
+            false => Err("a transaction has failed although no machine has".to_owned()),
+        }
+    }
+
+    /// For good, and with all that it has not synced.
+    pub(super) fn kill(&mut self, node: NodeId) {
+        self.world.crash(place(node), Some(Keep::Synced));
+    }
+
+    /// Kills the coordinator so many steps into a transaction. False if that is over before.
+    pub(super) fn kill_after(&mut self, steps: usize) -> Result<bool, String> {
+        let over = self.world.now() + DELAY * OVER;
+        self.call(self.coordinator, CLIENTS[0])?;
+        for _ in 0..steps {
+            if !self.step(over)? {
+                return Ok(false);
+            }
+        }
+        self.kill(self.coordinator);
+        Ok(true)
+    }
+
+    /// How long the second client takes for the transaction, trying the machines that run in turn. None: longer than `limit`.
+    pub(super) fn write_again(&mut self, limit: Duration) -> Result<Option<Duration>, String> {
+        let began = self.world.now();
+        for node in self.running().into_iter().cycle() {
+            let call = self.call(node, CLIENTS[1])?;
+            let is_done = self.is_done(call, began + limit)?;
+            let waited = self.world.now().since(began);
+            if is_done {
+                return Ok(Some(waited));
+            }
+            if waited >= limit {
+                break;
+            }
+            // The pauses add a hundredth to what is measured, at most.
+            self.pass(DELAY.max(waited / 100))?;
+        }
+        Ok(None)
+    }
+
+    fn running(&self) -> Vec<NodeId> {
+        let all = self.world.members().iter();
+        all.filter(|node| self.world.is_running(*node)).collect()
+    }
+
+    /// How many machines have a transaction in doubt.
+    pub(super) fn in_doubt(&self) -> usize {
+        let running = self.running().into_iter();
+        let unresolved = running.filter_map(|node| self.world.protocol(node)?.unresolved());
+        unresolved.filter(|it| it.in_doubt > 0).count()
+    }
+}
+
+const fn place(node: NodeId) -> usize {
+    node.0 as usize - 1
+}
