@@ -108,6 +108,12 @@ impl Preference {
         self.full.insert(node);
     }
 
+    /// This node did not lead at a look, and has then waited so long for news. The next look is due at once after a long wait.
+    fn follows_for(&mut self, waited: Duration) {
+        let looks = waited.div_duration_f32(LOOK_EVERY) as u32;
+        (0..looks.clamp(1, STEADY_MAX)).for_each(|_| self.follows());
+    }
+
     fn follows(&mut self) {
         self.fit.clear();
         self.full.clear();
@@ -139,14 +145,14 @@ impl Preferences {
     }
 
     /// Waits until the weights or the node's status have changed, so that thousands of idle groups do not wake for each look.
-    /// Returns how many looks were left out.
-    async fn news(&self, watch: &mut Watch) -> u32 {
+    /// Returns how long that took.
+    async fn news(&self, watch: &mut Watch) -> Duration {
         let since = Instant::now();
         tokio::select! {
             _ = watch.changed() => {}
             () = self.changed.notified() => {}
         }
-        since.elapsed().div_duration_f32(LOOK_EVERY) as u32
+        since.elapsed()
     }
 
     /// Hands leadership over where that is wanted, for as long as the endpoint runs.
@@ -174,8 +180,8 @@ impl Preferences {
                 }
                 let status = watch.status();
                 let Some(view) = status.log.filter(|view| view.role == LogRole::Leader) else {
-                    let left_out = self.news(&mut watch).await.min(STEADY_MAX);
-                    self.with(|now| (0..=left_out).for_each(|_| now.follows()));
+                    let waited = self.news(&mut watch).await;
+                    self.with(|now| now.follows_for(waited));
                     continue;
                 };
                 if status.disk_full {
@@ -234,10 +240,12 @@ impl<A: Runnable> RunningNode<A> {
     /// Outside a tokio runtime.
     pub fn prefer_leaders(&self, weights: BTreeMap<NodeId, u32>) {
         let is_watched = self.preferences.with(|now| {
-            now.weights = weights;
+            if now.weights != weights {
+                now.weights = weights;
+                self.preferences.changed.notify_one();
+            }
             std::mem::replace(&mut now.is_watched, true)
         });
-        self.preferences.changed.notify_one();
         if !is_watched {
             let preferences = self.preferences.clone();
             let (handle, group) = (self.handle().clone(), self.running.group());
@@ -278,6 +286,16 @@ mod tests {
             let peers = [peer(2, last), peer(3, last.saturating_sub(behind))];
             preference.look(ME, Index(last), &peers) == Some(NodeId(3))
         })
+    }
+
+    /// A status after each second counted as two looks, and halved the quarter of an hour.
+    #[test]
+    fn a_follower_counts_a_look_for_each_second_of_its_wait_and_one_at_least() {
+        for (millis, looks) in [(100, 1), (1_010, 1), (60_500, 60)] {
+            let mut preference = Preference::default();
+            preference.follows_for(Duration::from_millis(millis));
+            assert_eq!(preference.followed, looks, "{millis} ms");
+        }
     }
 
     #[test]
