@@ -4,7 +4,7 @@
 //! A client calls the machine that leads the first shard, and every other shard is led by another machine. The client's own way is
 //! not counted.
 
-mod calls;
+mod trial;
 
 use super::coordinator_killed::WATCHED;
 use crate::{
@@ -14,7 +14,6 @@ use crate::{
     replicated::OverShards,
 };
 use bytes::Bytes;
-use calls::{Calls, Subject};
 use comfy_table::{Table, presets};
 use consensus_core::{
     Algorithm as _, NodeId, Protocol as _, Wire as _,
@@ -29,6 +28,7 @@ use consensus_core::{
 };
 use raft::Raft;
 use std::{fmt, time::Duration};
+use trial::{Subject, Trial};
 use twophase::TwoPhase;
 
 /// How many shards the cluster has.
@@ -103,7 +103,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
 fn writing(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
     Ok(Row {
         name,
-        cost: calls::cost(subject)?,
+        cost: trial::cost(subject)?,
         outage: Some(outage(subject)?),
     })
 }
@@ -115,7 +115,7 @@ fn reading(name: &'static str, shards: u16) -> Result<Row, String> {
     };
     Ok(Row {
         name,
-        cost: calls::cost(&subject)?,
+        cost: trial::cost(&subject)?,
         outage: None,
     })
 }
@@ -130,10 +130,10 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
         ..Shards::writing(2)
     };
     let mut survived = 0;
-    let mut calls = Calls::settled(&subject, 0)?;
+    let mut trial = Trial::settled(&subject, 0)?;
     for victim in 1..nodes {
-        calls.kill(NodeId(victim));
-        if calls.write_again(WATCHED / 10)?.is_none() {
+        trial.kill(NodeId(victim));
+        if trial.write_again(WATCHED / 10)?.is_none() {
             break;
         }
         survived = victim;
@@ -141,7 +141,7 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
     Ok(cost::Row {
         algorithm: "twophase over 2 shards",
         nodes,
-        cost: calls::cost(&subject)?,
+        cost: trial::cost(&subject)?,
         survived,
     })
 }
@@ -153,14 +153,14 @@ fn outage(subject: &impl Subject) -> Result<Outage, String> {
     for _ in 0..DRAWS {
         let mut blocked = None;
         for steps in 0.. {
-            let mut calls = Calls::settled(subject, seed)?;
-            seed = calls.seed;
-            if !calls.kill_after(steps)? {
+            let mut trial = Trial::settled(subject, seed)?;
+            seed = trial.seed;
+            if !trial.kill_after(steps)? {
                 break;
             }
-            match calls.write_again(WATCHED)? {
+            match trial.write_again(WATCHED)? {
                 Some(after) => waits.push(after),
-                None => blocked = blocked.max(Some(calls.in_doubt())),
+                None => blocked = blocked.max(Some(trial.in_doubt())),
             }
         }
         if let Some(in_doubt) = blocked {

@@ -47,14 +47,14 @@ pub(super) trait Subject {
 
 /// What the transaction costs when nothing else happens.
 pub(super) fn cost(subject: &impl Subject) -> Result<Cost, String> {
-    let mut calls = Calls::new(subject, &subject.quiet(), SETTLE_QUIET, 0)?;
-    let before = calls.world.counts();
-    let latency = calls.transact()?;
-    calls.pass(SETTLE / 2)?;
-    Ok(Cost::of(latency, calls.world.counts().since(before)))
+    let mut trial = Trial::new(subject, &subject.quiet(), SETTLE_QUIET, 0)?;
+    let before = trial.world.counts();
+    let latency = trial.transact()?;
+    trial.pass(SETTLE / 2)?;
+    Ok(Cost::of(latency, trial.world.counts().since(before)))
 }
 
-pub(super) struct Calls<'a, S: Subject> {
+pub(super) struct Trial<'a, S: Subject> {
     subject: &'a S,
     world: World<S::Algorithm>,
     pub(super) seed: u64,
@@ -62,7 +62,7 @@ pub(super) struct Calls<'a, S: Subject> {
     made: u64,
 }
 
-impl<'a, S: Subject> Calls<'a, S> {
+impl<'a, S: Subject> Trial<'a, S> {
     /// With default options, and the first seed from `first` on that puts the leaders where they are wanted.
     pub(super) fn settled(subject: &'a S, first: u64) -> Result<Self, String> {
         Self::new(subject, &subject.options(), SETTLE, first)
@@ -80,7 +80,7 @@ impl<'a, S: Subject> Calls<'a, S> {
         for seed in first..first + SEEDS {
             let mut config = WorldConfig::constant(DELAY, crate::cost::SYNC);
             config.wire = true;
-            let mut calls = Self {
+            let mut trial = Self {
                 subject,
                 world: World::new(seed, members.clone(), options.clone(), config)?,
                 seed,
@@ -88,15 +88,15 @@ impl<'a, S: Subject> Calls<'a, S> {
                 made: 0,
             };
             for place in 0..members.count() {
-                calls.world.start(place).map_err(|it| it.to_string())?;
+                trial.world.start(place).map_err(|it| it.to_string())?;
             }
-            calls.pass(settle)?;
-            if let Some(coordinator) = subject.coordinator(&calls.world) {
-                calls.coordinator = coordinator;
-                calls.open_sessions()?;
-                calls.transact()?;
-                calls.pass(SETTLE / 4)?;
-                return Ok(calls);
+            trial.pass(settle)?;
+            if let Some(coordinator) = subject.coordinator(&trial.world) {
+                trial.coordinator = coordinator;
+                trial.open_sessions()?;
+                trial.transact()?;
+                trial.pass(SETTLE / 4)?;
+                return Ok(trial);
             }
         }
         Err("no seed puts the leaders where they are wanted".to_owned())
