@@ -6,7 +6,7 @@ use consensus_core::sorted::SortedMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// After the last operation nodes still answer each other, and a group comes to rest after ten heartbeats.
+/// After the last operation nodes still answer each other, and a group comes to rest after ten heartbeats at most.
 const SETTLES: Duration = Duration::from_millis(750);
 /// Three signs of life.
 const MEASURED: Duration = Duration::from_millis(750);

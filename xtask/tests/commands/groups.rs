@@ -2,6 +2,7 @@
 
 use super::{Folder, text, with_costs, xtask};
 use serde_json::Value;
+use std::process::Output;
 
 #[test]
 fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
@@ -47,6 +48,17 @@ fn the_members_of_many_groups_change_under_load() {
     assert_eq!(notes.len(), 2, "{run}");
 }
 
+fn run_over_four_shards(output: &Output) -> Value {
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let run = &json["runs"][0];
+    assert_eq!(
+        (&run["algorithm"], &run["shards"]),
+        (&"twophase".into(), &4.into())
+    );
+    run.clone()
+}
+
 #[test]
 fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
     let folder = Folder::new("shards");
@@ -56,13 +68,7 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
         folder.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-    let run = &json["runs"][0];
-    assert_eq!(
-        (&run["algorithm"], &run["shards"]),
-        (&"twophase".into(), &4.into())
-    );
+    let run = run_over_four_shards(&output);
     assert_eq!(run["check"]["kind"], "strictly serializable");
     assert_eq!(run["check"]["ok"], true, "{run}");
     // Every account could be read at the end: no lock was left behind.
@@ -74,13 +80,7 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
 fn shards_are_simulated_for_two_phase_commit_alone() {
     let sim = |line: &str| xtask(&line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-    let run = &json["runs"][0];
-    assert_eq!(
-        (&run["algorithm"], &run["shards"]),
-        (&"twophase".into(), &4.into())
-    );
+    let run = run_over_four_shards(&output);
     let judged = &run["checks"]["strict_serializability"];
     assert!(judged.as_u64() > Some(0), "{run}");
 
