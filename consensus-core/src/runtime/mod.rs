@@ -10,6 +10,7 @@
 //! Every queue is bounded, and what happens at the bound is written at its field of [`Options`].
 
 mod applier;
+mod awake;
 mod clock;
 mod closing;
 mod distant;
@@ -44,6 +45,7 @@ mod toy;
 
 #[doc(hidden)]
 pub use applier::set_aside;
+pub use awake::AwakeGroups;
 pub use closing::close_aside;
 pub use distant::{Distances, distant_cluster};
 pub use handle::{Handle, Reply};

@@ -2,6 +2,7 @@
 
 use super::{
     applier::{self, ServiceChannel, ServiceRunner},
+    awake::AwakeGroups,
     clock::{Clock, Dice},
     event_count::EventCount,
     handle::Handle,
@@ -218,7 +219,7 @@ pub fn start_with<A: Runnable, T: Transport<A::Message>>(
     service: Box<dyn Service<A> + Send>,
     snapshots: Option<Snapshots>,
 ) -> Result<Running<A>, NodeError> {
-    start_on(parts, service, snapshots, false, None)
+    start_on(parts, service, snapshots, None, None)
 }
 
 /// As [`start_with`], and after `rests_after` heartbeats without a request the protocol may rest: the caller's transport
@@ -235,11 +236,12 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
     snapshots: Option<Snapshots>,
     rests_after: u8,
 ) -> Result<Running<A>, NodeError> {
-    start_on(parts, service, snapshots, false, Some(rests_after))
+    start_on(parts, service, snapshots, None, Some(rests_after))
 }
 
 /// As [`start_with`], for one of many nodes in a process: a service that is placed [apart](Placement::Apart) holds up
-/// no other, even if it never returns. With `rests_after` the protocol may rest, as with [`start_resting`].
+/// no other, even if it never returns. With `rests_after` the protocol may rest, as with [`start_resting`]. Give all of them
+/// the same `awake`: default time-outs and heartbeat intervals are longer while hundreds do not rest.
 ///
 /// # Errors
 /// As [`start`].
@@ -251,15 +253,16 @@ pub fn start_among<A: Runnable, T: Transport<A::Message>>(
     service: Box<dyn Service<A> + Send>,
     snapshots: Option<Snapshots>,
     rests_after: Option<u8>,
+    awake: &AwakeGroups,
 ) -> Result<Running<A>, NodeError> {
-    start_on(parts, service, snapshots, true, rests_after)
+    start_on(parts, service, snapshots, Some(awake), rests_after)
 }
 
 fn start_on<A: Runnable, T: Transport<A::Message>>(
     mut parts: NodeParts<A, T>,
     mut service: Box<dyn Service<A> + Send>,
     snapshots: Option<Snapshots>,
-    is_among: bool,
+    among: Option<&AwakeGroups>,
     rests_after: Option<u8>,
 ) -> Result<Running<A>, NodeError> {
     let node = parts.node;
@@ -269,6 +272,7 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
     }
     let config = A::config(&parts.protocol, &parts.members, node)
         .map_err(|reason| NodeError::Config { node, reason })?;
+    let elects_leader = A::elects_leader(&config);
     let (mut protocol, durable) = recover::<A>(config, parts.boot, parts.recovered, parts.durable)?;
     if let Some(after) = rests_after {
         protocol.may_rest(after);
@@ -301,7 +305,8 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
     });
     let (told, group) = watch::channel(None);
     let (retiming, pace) = Retiming::new::<A>(&parts.protocol, parts.members.clone(), node);
-    let stretch = Stretch::new(pace, parts.members, group.clone());
+    let mut stretch = Stretch::new(pace, parts.members, group.clone());
+    stretch.among = among.filter(|_| elects_leader).map(AwakeGroups::enter);
     let reports = snapshots.as_ref().map(|kept| kept.reports.clone());
     let runner = ServiceRunner::new(
         (service, snapshots),
@@ -316,7 +321,7 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
         Placement::Apart => {
             let channel = Arc::new(ServiceChannel::new(Arc::clone(&wakeups), service_wakeups));
             let (shared, limit) = (Arc::clone(&channel), options.events_waiting);
-            let on_worker = (!is_among).then(OnWorker::enter).flatten();
+            let on_worker = among.is_none().then(OnWorker::enter).flatten();
             let task = match on_worker {
                 Some(on_worker) => spawn(async move {
                     let _until_it_ends = on_worker;

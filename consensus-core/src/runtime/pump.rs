@@ -520,6 +520,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             };
             self.timers.set(timer, now + wait);
         }
+        if let Some(among) = &mut self.stretch.among {
+            among.set_next_timer(self.timers.next().map(|next| next.since(now)));
+        }
     }
 
     fn write(&mut self, now: Time) {

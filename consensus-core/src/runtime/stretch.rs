@@ -13,9 +13,12 @@
 //! either end. Time-outs have room for disks of ordinary speed, so only what exceeds that counts. A single slow sync
 //! stretches nothing. A disk that hangs completes none, and its node falls silent.
 //!
+//! On a node with many groups, those that are [awake](super::awake) count with the round trip too. For them alone heartbeats
+//! become rarer as well: the other members have about as many. One that has far fewer takes over as leader, which relieves this node.
+//!
 //! Time-outs that an operator changes while the node runs are carried out here too: see [`super::timeouts`].
 
-use super::timeouts::Pace;
+use super::{awake::Among, timeouts::Pace};
 use crate::{Members, NodeId, Time, Timeouts, service::Group};
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -115,9 +118,13 @@ pub(super) struct Stretch {
     pace: Option<Pace>,
     founders: Members,
     group: watch::Receiver<Option<Arc<Group>>>,
+    /// None where the group is alone on its node, or elects nobody.
+    pub(super) among: Option<Among>,
     paths: Vec<Path>,
     due: Time,
     factor: f64,
+    /// The factor for periods.
+    crowding: f64,
     /// The round trip that it follows.
     round_trip: Duration,
     /// How long the last two syncs took, the newest first.
@@ -139,9 +146,11 @@ impl Stretch {
             pace,
             founders,
             group,
+            among: None,
             paths: Vec::new(),
             due: Time::ZERO,
             factor: 1.0,
+            crowding: 1.0,
             round_trip: Duration::ZERO,
             syncs: [Duration::ZERO; 2],
             synced: Time::ZERO,
@@ -178,7 +187,10 @@ impl Stretch {
             (self.too_long, self.complained) = (None, false);
         }
         let timeouts = pace.timeouts();
-        self.factor = timeouts.stretch(self.round_trip);
+        let queue = self.among.as_ref().map_or(Duration::ZERO, Among::queue);
+        let factor =
+            |round_trip: Duration| timeouts.stretch((round_trip + queue).min(FOLLOWED_MAX));
+        (self.factor, self.crowding) = (factor(self.round_trip), factor(Duration::ZERO));
         self.paths
             .retain(|path| measured.iter().any(|(peer, _)| *peer == path.peer));
         for (peer, round_trip) in measured {
@@ -198,7 +210,7 @@ impl Stretch {
         };
         let answered_within = round_trip + writes.saturating_sub(room);
         self.round_trip = answered_within.min(FOLLOWED_MAX);
-        self.factor = timeouts.stretch(self.round_trip);
+        self.factor = factor(self.round_trip);
         let bears = match timeouts.are_stretched() {
             true => timeouts.round_trip_max().max(FOLLOWED_MAX),
             false => timeouts.round_trip_max(),
@@ -243,11 +255,12 @@ impl Stretch {
         times(wait, pace * self.factor)
     }
 
-    /// A period of the protocol that other nodes rely on, such as a leader's heartbeat: never longer than the
-    /// protocol wants it.
+    /// A period of the protocol that other nodes rely on, such as a leader's heartbeat: longer than the protocol wants it
+    /// only among many groups.
     #[inline]
     pub(super) fn of_period(&self, period: Duration) -> Duration {
-        times(period, self.pace.as_ref().map_or(1.0, Pace::periods))
+        let pace = self.pace.as_ref().map_or(1.0, Pace::periods);
+        times(period, pace * self.crowding)
     }
 }
 
@@ -263,7 +276,7 @@ fn times(wait: Duration, factor: f64) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::AwakeGroups, *};
     use alloc::string::ToString;
 
     const fn ms(ms: u64) -> Duration {
@@ -387,6 +400,31 @@ mod tests {
                 "election_timeout 150ms is too short for a round trip of 2ms to node 3 and disk writes of 400ms: set it to 1.25s or more"
             ]
         );
+    }
+
+    /// Ten thousand groups that started together took a minute to elect their leaders.
+    #[test]
+    fn many_groups_that_are_awake_stretch_default_timeouts_and_heartbeats() {
+        let waits = |stretch: &Stretch| (stretch.of(ms(150)), stretch.of_period(ms(50)));
+        let usual = (ms(150), ms(50));
+        for (timeouts, crowded) in [
+            (ELECTION.stretched_when(true), (ms(3_000), ms(1_000))),
+            (ELECTION, usual),
+        ] {
+            let (mut stretch, mut now) = (stretch(timeouts), Time::ZERO);
+            let all = AwakeGroups::default();
+            stretch.among = Some(all.enter());
+            let mut others: Vec<_> = (0..5_000).map(|_| all.enter()).collect();
+            // No peer is connected yet: the first attempts of all would leave when one is.
+            stretch.measure(now, &[]);
+            assert_eq!(waits(&stretch), crowded);
+            now = now + EVERY;
+            let told = pass(&mut stretch, &mut now, ms(5_000), ms(1));
+            assert!(told.is_empty(), "no link is too slow");
+            others.truncate(200);
+            pass(&mut stretch, &mut now, EVERY, ms(1));
+            assert_eq!(waits(&stretch), usual);
+        }
     }
 
     #[test]

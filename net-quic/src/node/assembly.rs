@@ -35,6 +35,7 @@ pub(super) struct Place {
     pub(super) is_alone: bool,
     /// It exchanges signs of life with other nodes. Only then may its groups rest.
     pub(super) has_pulses: bool,
+    pub(super) awake: runtime::AwakeGroups,
     /// Of the calls of all its groups.
     #[cfg(feature = "monitor")]
     pub(super) durations: monitor::Durations,
@@ -94,6 +95,7 @@ impl<A: Runnable> Assembly<A> {
             report,
             is_alone,
             has_pulses,
+            awake,
             #[cfg(feature = "monitor")]
             durations,
         } = place;
@@ -138,7 +140,9 @@ impl<A: Runnable> Assembly<A> {
                 runtime::start_resting::<A, _>(parts, service, snapshots, after)?
             }
             (true, None) => runtime::start_with::<A, _>(parts, service, snapshots)?,
-            (false, after) => runtime::start_among::<A, _>(parts, service, snapshots, after)?,
+            (false, after) => {
+                runtime::start_among::<A, _>(parts, service, snapshots, after, &awake)?
+            }
         };
         if let Some(transfers) = &transfers {
             let (watch, disk) = (running.watch(), running.watch());

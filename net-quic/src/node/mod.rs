@@ -267,6 +267,7 @@ async fn start_limited<A: Runnable>(
         report: opened.report,
         is_alone: true,
         has_pulses: may_rest,
+        awake: runtime::AwakeGroups::default(),
         #[cfg(feature = "monitor")]
         durations: monitor::Durations::default(),
     };

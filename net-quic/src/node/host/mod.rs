@@ -26,7 +26,7 @@ use super::{
 use crate::{Endpoint, EndpointConfig, HostAddress, Identity, NetError, Stats};
 use consensus_core::{
     Boot, ClusterId, DiskId, GroupId, Lsn, NodeId,
-    runtime::{SharedDisk, close_aside},
+    runtime::{AwakeGroups, SharedDisk, close_aside},
     service::Manage,
     storage::{Recovered, founding::Founding, wal},
 };
@@ -186,6 +186,7 @@ impl Host {
             report: opened.report,
             is_alone: false,
             has_pulses: true,
+            awake: AwakeGroups::default(),
             #[cfg(feature = "monitor")]
             durations: super::monitor::Durations::default(),
         };
