@@ -36,6 +36,9 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// Properties that may fail under faults from [`outside`](Self::outside) its assumptions: harnesses
     /// report that as expected, and inside as a violation.
     const EXPECTED: &'static [&'static str] = &[];
+    /// Whether its group can readmit a node that has lost its disk. That node is then [configured](Self::config) with the other
+    /// founders as its members. Default: a replicated log can.
+    const READMITS: bool = matches!(Self::CONTRACT, Contract::ReplicatedLog);
 
     /// Choices that hold for a whole cluster; the default is what production would use.
     type Options: Clone + fmt::Debug + Default;
@@ -146,7 +149,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     }
 
     /// Whether the driver stretches this timer with the others. Default true; false for a period that
-    /// other nodes rely on, such as a leader's heartbeat.
+    /// other nodes rely on, such as a leader's heartbeat: that grows only while hundreds of a host's groups are
+    /// [awake](Self::is_awake).
     fn is_stretched(timer: Self::Timer) -> bool {
         let _ = timer;
         true
@@ -156,6 +160,12 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// not, a driver need not wake it for the report, and delivers that with the next input: only a node that is sure to get
     /// another one may say no. Messages and events that wait for the disk are the driver's concern. Default: yes. Cheap.
     fn needs_disk(&self) -> bool {
+        true
+    }
+
+    /// Whether this node of a replicated log sends or awaits heartbeats or votes, rather than [resting](Protocol::may_rest). A host
+    /// stretches default time-outs while hundreds of its groups do. Default: yes. Cheap.
+    fn is_awake(&self) -> bool {
         true
     }
 

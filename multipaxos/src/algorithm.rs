@@ -191,6 +191,10 @@ impl Algorithm for MultiPaxos {
         Some(limit.stretched_when(are_defaults).behind_disks())
     }
 
+    fn is_awake(&self) -> bool {
+        !self.is_resting()
+    }
+
     fn can_wait(event: &Event) -> bool {
         event.can_wait()
     }

@@ -262,6 +262,10 @@ impl Algorithm for Raft {
         timer != Timer::Heartbeat
     }
 
+    fn is_awake(&self) -> bool {
+        !self.is_resting()
+    }
+
     fn can_wait(event: &Event) -> bool {
         event.can_wait()
     }

@@ -16,7 +16,7 @@ pub struct Config {
     /// leader relies on the others to ignore candidates for as long as its own shortest timeout.
     pub election_timeout: RangeInclusive<Duration>,
     /// How often a leader sends heartbeats, busy or idle. Default 50 ms: three fit into the shortest
-    /// election timeout.
+    /// election timeout. The defaults of both grow on a host while hundreds of its groups are awake.
     pub heartbeat: Duration,
     /// Ask before standing for election, so that an isolated node does not disturb the others when it
     /// returns [Ongaro14 §9.6]. Default on.

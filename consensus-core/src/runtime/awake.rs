@@ -5,29 +5,38 @@
 //! grows. So heartbeats and time-outs are [stretched](super::stretch) in proportion: a node has about as many of them in a
 //! second however many groups are awake.
 
+use crate::Time;
 use alloc::sync::Arc;
 use core::{
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
-/// What one group adds to the round trips of all. Default time-outs have room for 250 groups.
+/// What one group adds to the round trips of all. Raft's default time-outs have room for 250 groups.
 const EACH: Duration = Duration::from_micros(200);
-/// A group whose next timer is further away rests. Between the longest stretched time-out and [`rest::CHECK`](crate::rest::CHECK).
-const RESTS_FOR: Duration = Duration::from_secs(30);
+/// As far as time-outs follow any round trip.
+const QUEUE_MAX: Duration = super::stretch::FOLLOWED_MAX;
 
-/// Counts the groups of one node that do not [rest](crate::Protocol::may_rest), for [`start_among`](super::start_among). Cheap to
+/// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`start_among`](super::start_among). Cheap to
 /// clone.
 #[derive(Clone, Debug, Default)]
-pub struct AwakeGroups(Arc<AtomicU32>);
+pub struct AwakeGroups(Arc<AtomicUsize>);
 
 impl AwakeGroups {
+    /// How much longer a round trip is taken to be while so many groups are awake.
+    #[must_use]
+    pub fn queue_of(groups: usize) -> Duration {
+        let groups = u32::try_from(groups).unwrap_or(u32::MAX);
+        (EACH * groups).min(QUEUE_MAX)
+    }
+
     /// The part of a group that starts.
     pub(super) fn enter(&self) -> Among {
         self.0.fetch_add(1, Relaxed);
         Among {
             all: self.clone(),
             is_awake: true,
+            last: (Time::ZERO, Duration::ZERO),
         }
     }
 }
@@ -37,13 +46,13 @@ impl AwakeGroups {
 pub(super) struct Among {
     all: AwakeGroups,
     is_awake: bool,
+    /// When the group last asked for the queue, and the answer.
+    last: (Time, Duration),
 }
 
 impl Among {
-    /// The group's next timer expires after so long, or it has none.
     #[inline]
-    pub(super) fn set_next_timer(&mut self, after: Option<Duration>) {
-        let is_awake = after.is_some_and(|after| after < RESTS_FOR);
+    pub(super) fn set_awake(&mut self, is_awake: bool) {
         match (core::mem::replace(&mut self.is_awake, is_awake), is_awake) {
             (false, true) => self.all.0.fetch_add(1, Relaxed),
             (true, false) => self.all.0.fetch_sub(1, Relaxed),
@@ -51,37 +60,44 @@ impl Among {
         };
     }
 
-    /// How long a message may wait behind those of other groups.
-    pub(super) fn queue(&self) -> Duration {
-        EACH * (self.all.0.load(Relaxed) - u32::from(self.is_awake))
+    /// How long a message may wait behind those of other groups. It shrinks slowly: when thousands come to rest at once, a
+    /// heartbeat that was put off before must still come in time.
+    pub(super) fn queue(&mut self, now: Time) -> Duration {
+        let others = self.all.0.load(Relaxed) - usize::from(self.is_awake);
+        let (asked, before) = self.last;
+        let left = before.saturating_sub(now.since(asked) / 4);
+        self.last = (now, AwakeGroups::queue_of(others).max(left));
+        self.last.1
     }
 }
 
 impl Drop for Among {
     fn drop(&mut self) {
-        self.set_next_timer(None);
+        self.set_awake(false);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rest;
 
     #[test]
     fn a_group_counts_for_the_others_until_it_rests_or_ends() {
         let all = AwakeGroups::default();
-        let (one, mut other) = (all.enter(), all.enter());
-        other.set_next_timer(Some(Duration::from_millis(50)));
-        assert_eq!((one.queue(), other.queue()), (EACH, EACH));
-        // A follower at rest, then a leader.
-        for next in [Some(*rest::CHECK.start()), None] {
-            other.set_next_timer(next);
-            assert_eq!((one.queue(), other.queue()), (Duration::ZERO, EACH));
-        }
-        other.set_next_timer(Some(Duration::ZERO));
-        assert_eq!(one.queue(), EACH);
+        let (mut one, mut other) = (all.enter(), all.enter());
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        other.set_awake(true);
+        assert_eq!((one.queue(at(0)), other.queue(at(0))), (EACH, EACH));
+        other.set_awake(false);
+        other.set_awake(false);
+        assert_eq!(one.queue(at(0) + 2 * EACH), EACH / 2, "not at once");
+        assert_eq!(
+            (one.queue(at(1)), other.queue(at(1))),
+            (Duration::ZERO, EACH)
+        );
+        other.set_awake(true);
+        assert_eq!(one.queue(at(2)), EACH);
         drop(other);
-        assert_eq!(one.queue(), Duration::ZERO);
+        assert_eq!(one.queue(at(3)), Duration::ZERO);
     }
 }

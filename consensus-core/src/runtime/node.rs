@@ -20,8 +20,8 @@ use super::{
     workers::OnWorker,
 };
 use crate::{
-    Algorithm, Boot, DecodeError, Effects, Epoch, Gate, Lsn, Members, NodeId, RecoverError,
-    Timeouts, Timers, Wire,
+    Algorithm, Boot, Contract, DecodeError, Effects, Epoch, Gate, Lsn, Members, NodeId,
+    RecoverError, Timeouts, Timers, Wire,
     service::{Applying, Group, Service},
     storage::{Disk, DiskFailure, Recovered},
 };
@@ -272,7 +272,6 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
     }
     let config = A::config(&parts.protocol, &parts.members, node)
         .map_err(|reason| NodeError::Config { node, reason })?;
-    let elects_leader = A::elects_leader(&config);
     let (mut protocol, durable) = recover::<A>(config, parts.boot, parts.recovered, parts.durable)?;
     if let Some(after) = rests_after {
         protocol.may_rest(after);
@@ -306,7 +305,9 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
     let (told, group) = watch::channel(None);
     let (retiming, pace) = Retiming::new::<A>(&parts.protocol, parts.members.clone(), node);
     let mut stretch = Stretch::new(pace, parts.members, group.clone());
-    stretch.among = among.filter(|_| elects_leader).map(AwakeGroups::enter);
+    stretch.among = among
+        .filter(|_| A::CONTRACT == Contract::ReplicatedLog)
+        .map(AwakeGroups::enter);
     let reports = snapshots.as_ref().map(|kept| kept.reports.clone());
     let runner = ServiceRunner::new(
         (service, snapshots),

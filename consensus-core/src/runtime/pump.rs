@@ -520,9 +520,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             };
             self.timers.set(timer, now + wait);
         }
-        if let Some(among) = &mut self.stretch.among {
-            among.set_next_timer(self.timers.next().map(|next| next.since(now)));
-        }
+        self.stretch.set_awake(|| self.protocol.is_awake());
     }
 
     fn write(&mut self, now: Time) {

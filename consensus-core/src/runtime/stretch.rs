@@ -29,7 +29,7 @@ const EVERY: Duration = Duration::from_millis(100);
 /// The shortest of a path's round trips counts, out of this long and up to twice as long.
 const WINDOW: Duration = Duration::from_millis(500);
 /// Time-outs follow no further: a queue without bound must not delay the failover from a dead leader for ever.
-const FOLLOWED_MAX: Duration = Duration::from_secs(2);
+pub(super) const FOLLOWED_MAX: Duration = Duration::from_secs(2);
 /// What the last syncs took counts for so long: an idle node has no newer ones, and the disk may be fast again.
 const SYNCS_COUNT_FOR: Duration = Duration::from_secs(60);
 /// A round trip has to be too long for all of this time before the log says so.
@@ -118,7 +118,7 @@ pub(super) struct Stretch {
     pace: Option<Pace>,
     founders: Members,
     group: watch::Receiver<Option<Arc<Group>>>,
-    /// None where the group is alone on its node, or elects nobody.
+    /// None where the group is alone on its node, or no replicated log.
     pub(super) among: Option<Among>,
     paths: Vec<Path>,
     due: Time,
@@ -167,6 +167,18 @@ impl Stretch {
         (self.syncs, self.synced) = ([took, self.syncs[0]], now);
     }
 
+    /// After each batch: whether the group is awake.
+    #[inline]
+    pub(super) fn set_awake(&mut self, is_awake: impl FnOnce() -> bool) {
+        if let Some(among) = &mut self.among {
+            let is_awake = is_awake();
+            among.set_awake(is_awake);
+            if !is_awake {
+                self.crowding = 1.0;
+            }
+        }
+    }
+
     /// Whether it is time to measure again.
     #[inline]
     pub(super) fn is_due(&self, now: Time) -> bool {
@@ -187,10 +199,14 @@ impl Stretch {
             (self.too_long, self.complained) = (None, false);
         }
         let timeouts = pace.timeouts();
-        let queue = self.among.as_ref().map_or(Duration::ZERO, Among::queue);
+        let among = self.among.as_mut();
+        let queue = among.map_or(Duration::ZERO, |among| among.queue(now));
         let factor =
             |round_trip: Duration| timeouts.stretch((round_trip + queue).min(FOLLOWED_MAX));
-        (self.factor, self.crowding) = (factor(self.round_trip), factor(Duration::ZERO));
+        self.factor = factor(self.round_trip);
+        // Step by step: the other members may notice a crowd later. And a group that one request has woken soon rests again,
+        // or the crowd would keep itself awake.
+        self.crowding = factor(Duration::ZERO).min(2.0 * self.crowding);
         self.paths
             .retain(|path| measured.iter().any(|(peer, _)| *peer == path.peer));
         for (peer, round_trip) in measured {
@@ -417,12 +433,18 @@ mod tests {
             let mut others: Vec<_> = (0..5_000).map(|_| all.enter()).collect();
             // No peer is connected yet: the first attempts of all would leave when one is.
             stretch.measure(now, &[]);
-            assert_eq!(waits(&stretch), crowded);
+            assert_eq!(stretch.of(ms(150)), crowded.0);
             now = now + EVERY;
             let told = pass(&mut stretch, &mut now, ms(5_000), ms(1));
             assert!(told.is_empty(), "no link is too slow");
-            others.truncate(200);
+            assert_eq!(waits(&stretch).1, crowded.1);
+            // After a rest the first heartbeats come soon.
+            stretch.set_awake(|| false);
+            stretch.set_awake(|| true);
             pass(&mut stretch, &mut now, EVERY, ms(1));
+            assert_eq!(waits(&stretch).1, crowded.1.min(ms(100)));
+            others.truncate(200);
+            pass(&mut stretch, &mut now, ms(5_000), ms(1));
             assert_eq!(waits(&stretch), usual);
         }
     }

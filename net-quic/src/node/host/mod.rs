@@ -308,7 +308,12 @@ impl Host {
         let handed = running.iter();
         let handed = handed.map(|control| control.handle.manage(Manage::Transfer(None)));
         let handed = futures_util::future::join_all(handed);
-        let _ = timeout(consensus_core::runtime::hand_over_within(farthest), handed).await;
+        let round_trip = farthest + AwakeGroups::queue_of(running.len());
+        let _ = timeout(
+            consensus_core::runtime::hand_over_within(round_trip),
+            handed,
+        )
+        .await;
         running.iter().for_each(|control| (control.stop)());
         let in_use = [GroupState::Running, GroupState::Changing];
         let ended = inner.groups.wait(|all| {
