@@ -233,7 +233,7 @@ async fn settle(
         );
         return Err(Refused::new(Counter::RoleRefused, why));
     }
-    let hello = &shared.hello();
+    let hello = &shared.hello_to(name.role);
     if name.role == Role::Node(hello.node) {
         let why = "the connection shows this node's own certificate";
         return Err(Refused::new(Counter::IdentityMismatch, why));

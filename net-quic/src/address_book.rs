@@ -63,6 +63,10 @@ pub(crate) struct Whereabouts {
     pub(crate) addresses: Vec<HostAddress>,
     /// The only disk to be taken for it, if one is known. Never at a host.
     pub(crate) disk: Option<DiskId>,
+    /// The entry of the log that says so.
+    pub(crate) as_of: Index,
+    /// The group has settled that it does not vote, so it needs no promises of an earlier disk.
+    pub(crate) is_learner: bool,
     /// Devices that groups of a host name for it. Each group decides by itself to which of them it listens.
     pub(crate) devices: Vec<u64>,
 }
@@ -158,12 +162,15 @@ impl AddressBook {
     fn of_group(&self, me: NodeId) -> BTreeMap<NodeId, Whereabouts> {
         let mut all = BTreeMap::<NodeId, Whereabouts>::new();
         let newest = self.group.iter().chain(&self.settled);
-        for members in newest.map(|group| &group.members) {
+        for group in newest {
+            let members = &group.members;
             let belonging = members.voters.iter().chain(&members.learners);
             for member in belonging.chain(&members.outgoing) {
                 let disk = Some(member.disk).filter(|disk| *disk != DiskId::default());
                 let known = all.entry(member.node).or_insert_with(|| Whereabouts {
                     disk,
+                    as_of: disk.map_or(Index::ZERO, |_| group.index),
+                    is_learner: group.is_settled && !group.is_voter(member.node),
                     ..Whereabouts::default()
                 });
                 host_of(member).iter().for_each(|host| known.add(host));

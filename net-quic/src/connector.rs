@@ -80,6 +80,7 @@ impl Connector {
             versions: limits.versions.clone(),
             frame_bytes_max: limits.frame_bytes_max,
             joined: false,
+            readmitted: None,
         };
         let not_after = watch::Sender::new(name.not_after);
         tokio::spawn(expiry::watch(not_after.subscribe(), "this client"));

@@ -7,6 +7,7 @@ use crate::group::{Deliver, Inbound, Typed};
 use crate::hello::Hello;
 use crate::host::HostAddress;
 use crate::identity::{Identity, Role};
+use crate::node::Joins;
 use crate::peer::Roster;
 use crate::peers::Peers;
 use crate::resolver::Resolver;
@@ -64,22 +65,28 @@ impl Endpoint {
     /// # Errors
     /// When the address cannot be bound, or the certificate names another node or cluster.
     pub fn bind(config: EndpointConfig) -> Result<Self, NetError> {
-        Self::bind_as(config, false)
+        Self::bind_as(config, Joins::Founds, false)
     }
 
     /// The same for many groups, each of which judges by itself from which replicas it takes messages.
     pub(crate) fn bind_host(config: EndpointConfig) -> Result<Self, NetError> {
-        Self::bind_with(config, (false, true))
+        Self::bind_with(config, (Joins::Founds, false), true)
     }
 
-    /// The same, for a node that may have been added to the group (`joined`) rather than having founded it.
-    pub(crate) fn bind_as(config: EndpointConfig, joined: bool) -> Result<Self, NetError> {
-        Self::bind_with(config, (joined, false))
+    /// The same, for a node that may have been added to the group rather than having founded it. Without `has_one_log` it
+    /// does not tell others by which entry: of shards, one number cannot say which of two disks is the later one.
+    pub(crate) fn bind_as(
+        config: EndpointConfig,
+        joins: Joins,
+        has_one_log: bool,
+    ) -> Result<Self, NetError> {
+        Self::bind_with(config, (joins, has_one_log), false)
     }
 
     fn bind_with(
         config: EndpointConfig,
-        (joined, is_host): (bool, bool),
+        (joins, has_one_log): (Joins, bool),
+        is_host: bool,
     ) -> Result<Self, NetError> {
         let (name, limits) = (config.identity.name(), config.limits);
         if (name.cluster, name.role) != (config.cluster, Role::Node(config.node)) {
@@ -88,6 +95,11 @@ impl Endpoint {
                 expected: format!("node/{} of cluster {}", config.node, config.cluster),
             });
         }
+        let joined = joins == Joins::New;
+        let readmitted = match joins {
+            Joins::Again(entry) => Some(entry),
+            Joins::Founds | Joins::New => None,
+        };
         let hello = Hello {
             cluster: config.cluster,
             node: config.node,
@@ -96,6 +108,7 @@ impl Endpoint {
             versions: limits.versions.clone(),
             frame_bytes_max: limits.frame_bytes_max,
             joined,
+            readmitted: readmitted.filter(|_| has_one_log),
         };
         let (quinn, socket) = socket::open(
             config.address,
@@ -106,6 +119,8 @@ impl Endpoint {
         let shared = Arc::new(Shared {
             hello,
             joined: AtomicBool::new(joined),
+            readmitted,
+            named_at: readmitted.unwrap_or_default().0.into(),
             is_host,
             stats: Arc::default(),
             roster: Roster::default(),

@@ -1,7 +1,7 @@
 //! The handshake after TLS: checks the certificate and the hello, and agrees on a version.
 
 use crate::config::Limits;
-use crate::frame::{FrameError, Frames, PREFIX};
+use crate::frame::{FrameError, Frames};
 use crate::hello::{Hello, common};
 use crate::identity::{Name, Role};
 use crate::stats::{Counter, Stats};
@@ -121,9 +121,15 @@ fn judge(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, Refused> {
 }
 
 async fn write_hello(send: &mut SendStream, ours: &Hello) -> Result<(), Refused> {
-    let mut bytes = [0; PREFIX + Hello::BYTES as usize];
-    bytes[..PREFIX].copy_from_slice(&Hello::BYTES.to_le_bytes());
-    bytes[PREFIX..].copy_from_slice(&ours.encode());
+    let mut bytes = Vec::new();
+    let mut frame = |payload: &[u8]| {
+        bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(payload);
+    };
+    frame(&ours.encode());
+    if let Some(entry) = ours.readmitted.filter(|_| ours.joined) {
+        frame(&entry.0.to_le_bytes());
+    }
     let lost = |error: quinn::WriteError| Refused::new(Counter::PeersLost, error.to_string());
     send.write_all(&bytes).await.map_err(lost)
 }
@@ -142,7 +148,14 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, Refused> {
         }
         Err(error) => return Err(bad(format!("instead of a hello: {error}"))),
     };
-    Hello::decode(&frame).ok_or_else(|| bad("the first frame is no hello".into()))
+    let mut hello =
+        Hello::decode(&frame).ok_or_else(|| bad("the first frame is no hello".into()))?;
+    if let Some(entry) = &mut hello.readmitted {
+        let frame = frames.one().await?.unwrap_or_default();
+        let bytes = frame[..].try_into();
+        entry.0 = u64::from_le_bytes(bytes.map_err(|_| bad("no entry follows the hello".into()))?);
+    }
+    Ok(hello)
 }
 
 async fn within<T>(
@@ -253,6 +266,7 @@ mod tests {
             versions: limits.versions.clone(),
             frame_bytes_max: limits.frame_bytes_max,
             joined: false,
+            readmitted: None,
         };
         let any = ([127, 0, 0, 1], 0).into();
         let identity = authority.issue(Role::Node(node)).unwrap();

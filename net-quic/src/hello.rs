@@ -1,7 +1,7 @@
 //! The hello: the first frame of a connection, before which nothing else is read.
 
 use bytes::{BufMut, Bytes};
-use consensus_core::{Boot, ClusterId, DiskId, NodeId};
+use consensus_core::{Boot, ClusterId, DiskId, Index, NodeId};
 use std::ops::RangeInclusive;
 
 const MAGIC: [u8; 8] = *b"cnsnsus1";
@@ -19,11 +19,16 @@ pub(crate) struct Hello {
     /// The group has added this node later, so its disk need not be the one with which the group was
     /// founded.
     pub(crate) joined: bool,
+    /// The group has readmitted it, and names this disk as of this entry of the log. Only if it has `joined`. A frame of its own
+    /// follows with it: [`decode`](Self::decode) gives zero.
+    pub(crate) readmitted: Option<Index>,
 }
 
 /// A bit of the newest version, for a hello never changes its size. The first release, which does not know of it, takes the
 /// lower of the two newest versions, and that is its own.
 const JOINED: u8 = 1 << 7;
+/// With the next bit: an entry follows. The first release does not read it.
+const READMITTED: u8 = JOINED | 1 << 6;
 
 impl Hello {
     /// Its bytes, without a length: it never changes its size, in no version.
@@ -36,7 +41,11 @@ impl Hello {
         out.put_u128_le(self.disk.0);
         out.put_u32_le(self.boot.0);
         out.put_u8(*self.versions.start());
-        let joined = if self.joined { JOINED } else { 0 };
+        let joined = match (self.joined, self.readmitted) {
+            (false, _) => 0,
+            (true, None) => JOINED,
+            (true, Some(_)) => READMITTED,
+        };
         out.put_u8(*self.versions.end() & !JOINED | joined);
         out.put_u32_le(self.frame_bytes_max);
         bytes
@@ -52,14 +61,17 @@ impl Hello {
         let (cluster, node) = (input.get_u128_le(), input.get_u16_le());
         let (disk, boot) = (input.get_u128_le(), input.get_u32_le());
         let (oldest, newest) = (input.get_u8(), input.get_u8());
+        let is_readmitted = newest & READMITTED == READMITTED;
+        let marks = if is_readmitted { READMITTED } else { JOINED };
         Some(Self {
             cluster: ClusterId(cluster),
             node: NodeId(node),
             disk: DiskId(disk),
             boot: Boot(boot),
-            versions: oldest..=newest & !JOINED,
+            versions: oldest..=newest & !marks,
             frame_bytes_max: input.get_u32_le(),
             joined: newest & JOINED != 0,
+            readmitted: is_readmitted.then_some(Index::ZERO),
         })
     }
 
@@ -92,6 +104,7 @@ mod tests {
             versions: 1..=4,
             frame_bytes_max: 1 << 20,
             joined: true,
+            readmitted: Some(Index::ZERO),
         }
     }
 

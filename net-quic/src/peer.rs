@@ -7,7 +7,7 @@ use crate::hello::Hello;
 use crate::host::HostAddress;
 use crate::send_queue::{LastFrames, SendQueue};
 use crate::snapshots::LastRoom;
-use consensus_core::{Boot, Class, DiskId, NodeId, sorted::SortedMap};
+use consensus_core::{Boot, Class, DiskId, Index, NodeId, sorted::SortedMap};
 use quinn::{Connection, SendStream};
 use std::sync::{
     Arc, Mutex, PoisonError, RwLock,
@@ -48,7 +48,8 @@ pub(crate) struct Peer {
 /// With which disks a node may connect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Disks {
-    /// The one that the group's log names, or the one with which it founded the group.
+    /// The one that the group's log names, or the one with which it founded the group. A later one too, once that has caught up;
+    /// and any for a learner of which the log names none.
     OfMember,
     /// Any, where the log names none.
     Any,
@@ -69,6 +70,9 @@ struct ConnectedPeer {
     boot: Boot,
     /// What its last hello said.
     joined: bool,
+    readmitted: Option<Index>,
+    /// Its disk was taken only because it is a learner.
+    is_provisional: bool,
     current: Option<Current>,
 }
 
@@ -76,33 +80,84 @@ impl ConnectedPeer {
     /// Whether the node may connect with the disk of `hello`.
     fn check_disk(&self, hello: &Hello, accepted: Disks) -> Result<(), NotTaken> {
         let admitted = self.place.as_ref().and_then(|place| place.disk);
+        let is_same_disk = self.disk.is_none_or(|disk| disk == hello.disk);
+        let is_learner = self.is_learner();
+        // An earlier disk that was started again, while this node's log does not know of the later one yet.
+        if accepted == Disks::OfMember
+            && !is_same_disk
+            && !is_learner
+            && hello.readmitted < self.readmitted
+        {
+            return Err(NotTaken::OtherDisk);
+        }
         if let Some(admitted) = admitted {
-            return match admitted == hello.disk {
+            return match admitted == hello.disk || self.is_behind(hello.readmitted) {
                 true => Ok(()),
                 false => Err(NotTaken::OtherDisk),
             };
         }
-        let is_same_disk = self.disk.is_none_or(|disk| disk == hello.disk);
         // A node that was added later may know of that before this one does.
         let is_founder = self.founding.is_none_or(|disk| disk == hello.disk);
+        let mut current = self.current.iter();
+        let is_free = current.all(|current| current.connection.close_reason().is_some());
         let may_connect = match accepted {
-            Disks::OfMember if !is_founder && !hello.joined => {
+            Disks::OfMember if !is_founder && !hello.joined && !is_learner => {
                 return Err(if hello.says_joined() {
                     NotTaken::NotFounder
                 } else {
                     NotTaken::UnknownJoined
                 });
             }
-            Disks::OfMember => is_same_disk,
+            Disks::OfMember => is_same_disk || (is_free && (is_learner || !is_founder)),
             Disks::Any => true,
             Disks::OfGroups => {
-                let mut current = self.current.iter();
-                let is_free = current.all(|current| current.connection.close_reason().is_some());
                 let before = self.disk.map(|disk| self.is_known(disk));
                 is_same_disk || is_free || Some(self.is_known(hello.disk)) > before
             }
         };
         may_connect.then_some(()).ok_or(NotTaken::OtherDisk)
+    }
+
+    /// Whether it is a learner that may have any disk.
+    fn is_learner(&self) -> bool {
+        let place = self.place.as_ref();
+        place.is_some_and(|place| place.is_learner && place.disk.is_none())
+    }
+
+    /// Notes a hello that [`check_disk`](Self::check_disk) has accepted.
+    fn note(&mut self, hello: &Hello, accepted: Disks) {
+        (self.disk, self.boot) = (Some(hello.disk), hello.boot);
+        (self.joined, self.readmitted) = (hello.joined, hello.readmitted);
+        if accepted == Disks::OfGroups {
+            self.founding.get_or_insert(hello.disk);
+        }
+        let is_founder = self.founding.is_none_or(|disk| disk == hello.disk);
+        self.is_provisional =
+            accepted == Disks::OfMember && self.is_learner() && !is_founder && !hello.joined;
+    }
+
+    /// Takes what the log says now. Returns whether the disk that was last seen is no longer the node's.
+    fn place(&mut self, place: Option<Whereabouts>) -> bool {
+        self.place = place;
+        let is_over = match self.place.as_ref().map(|place| place.disk) {
+            None => true,
+            Some(Some(named)) => {
+                self.disk.is_some_and(|disk| disk != named) && !self.is_behind(self.readmitted)
+            }
+            Some(None) => self.is_provisional && !self.is_learner(),
+        };
+        if is_over {
+            // A node that comes back under this number may have another disk, with a new counter of starts.
+            (self.disk, self.boot) = (None, Boot(0));
+            (self.readmitted, self.is_provisional) = (None, false);
+        }
+        is_over
+    }
+
+    /// Whether the group has `readmitted` the node after all that this node's log says about its disk. The node has caught up, or it
+    /// would not say so. It may be the only one that can lead, and so the only one from which this node can learn of it.
+    fn is_behind(&self, readmitted: Option<Index>) -> bool {
+        readmitted > self.place.as_ref().map(|place| place.as_of)
     }
 
     /// How well a disk is known for the node's: a group may name it, or the node may have had it at first.
@@ -138,7 +193,7 @@ pub(crate) enum NotTaken {
     OtherDisk,
     #[error(
         "this node founded the group with another disk, which had made promises: the group has to take it in \
-         again before it may start with a new one"
+         again before it may start with a new one. If it has, the two connect as soon as one of them has caught up"
     )]
     NotFounder,
     /// This node's log may end before the group has taken the other one in again.
@@ -201,14 +256,8 @@ impl Peer {
         if state.place == place {
             return None;
         }
-        let is_gone = place.is_none();
-        let admitted = place.as_ref().and_then(|place| place.disk);
-        let is_other_disk = admitted.is_some() && state.disk.is_some_and(|d| Some(d) != admitted);
-        state.place = place;
         let mut ended = None;
-        if is_gone || is_other_disk {
-            // A node that comes back under this number may have another disk, with a new counter of starts.
-            (state.disk, state.boot) = (None, Boot(0));
+        if state.place(place) {
             self.run.store(0, Relaxed);
             let current = state.current.as_ref();
             ended = current.map(|current| current.connection.clone());
@@ -286,10 +335,7 @@ impl Peer {
         let was_another_run = state
             .disk
             .is_some_and(|disk| disk != hello.disk || state.boot != hello.boot);
-        (state.disk, state.boot, state.joined) = (Some(hello.disk), hello.boot, hello.joined);
-        if accepted == Disks::OfGroups {
-            state.founding.get_or_insert(hello.disk);
-        }
+        state.note(hello, accepted);
         self.run.store(run_of(hello), Relaxed);
         self.version.store(settled.version, Relaxed);
         self.frame_bytes_max.store(hello.frame_bytes_max, Relaxed);
@@ -405,3 +451,6 @@ impl Roster {
         peers.values().cloned().collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

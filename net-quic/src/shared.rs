@@ -9,6 +9,7 @@ use crate::group_view::GroupView;
 use crate::handshake::{self, Refused, Settled};
 use crate::hello::Hello;
 use crate::host::HostAddress;
+use crate::identity::Role;
 use crate::link::LinkControl;
 use crate::peer::{Disks, Peer, Roster};
 use crate::resolver::HostNames;
@@ -17,7 +18,7 @@ use crate::server::Serve;
 use crate::snapshots::SnapshotTransfers;
 use crate::stats::{Counter, Stats};
 use crate::{connection, dial};
-use consensus_core::{DiskId, Epoch, GroupId, NodeId, service::Group};
+use consensus_core::{DiskId, Epoch, GroupId, Index, NodeId, service::Group};
 use rand::RngExt;
 use rand_pcg::Pcg64;
 use std::{
@@ -27,7 +28,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Mutex, PoisonError, RwLock, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
 };
@@ -44,8 +45,12 @@ const JOINED: &[u8] = b"the first group has added this node";
 pub(crate) struct Shared {
     /// As it was when the endpoint was bound; see [`hello`](Self::hello).
     pub(crate) hello: Hello,
-    /// The first group has added this node later, or may have. Of a host its log says so.
+    /// The first group has added this node later, or may have. Of a host, and of a node that was readmitted, its log says so.
     pub(crate) joined: AtomicBool,
+    /// The entry by which it was readmitted, if it was.
+    pub(crate) readmitted: Option<Index>,
+    /// The newest settled members that name its disk. Until its log has said so, the same: operators may not know the entry.
+    pub(crate) named_at: AtomicU64,
     /// Many groups share it.
     pub(crate) is_host: bool,
     pub(crate) limits: Limits,
@@ -101,16 +106,43 @@ impl Shared {
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             joined: self.joined.load(Relaxed),
+            readmitted: self
+                .hello
+                .readmitted
+                .map(|_| Index(self.named_at.load(Relaxed))),
             ..self.hello.clone()
         }
     }
 
-    /// Takes in what the first group of a host says about this node. Others may not know yet that the group has added it: they are
-    /// told when they connect.
+    /// The same when `role` has connected. Clients go on with the stream of the hello, and those of the first release would take
+    /// the entry that follows for an answer.
+    pub(crate) fn hello_to(&self, role: Role) -> Hello {
+        let mut hello = self.hello();
+        hello.readmitted.take_if(|_| !matches!(role, Role::Node(_)));
+        hello
+    }
+
+    /// Takes in what the first group says about this node. Others may not know yet that the group has added it: they are told
+    /// when they connect.
+    ///
+    /// A readmitted node says so no sooner. Until its log has that entry it lacks what the lost disk had acknowledged, and a node
+    /// that is far behind could take the two of them for a majority of the members that it knows.
     pub(crate) fn join(&self, group: &Group) {
         let own = group.member(self.hello.node);
-        let is_named = own.is_some_and(|member| member.disk == self.hello.disk);
-        if self.is_host && is_named && !self.joined.swap(true, Relaxed) {
+        let named = own.map(|member| member.disk);
+        let has_joined = match self.readmitted {
+            // It was added with any disk. Of shards the index is a sum, which one of them could reach alone.
+            Some(entry) if named == Some(DiskId::default()) => {
+                let has_one_log = self.hello.readmitted.is_some();
+                group.index >= entry && (has_one_log || group.is_settled)
+            }
+            Some(_) => named == Some(self.hello.disk),
+            None => self.is_host && named == Some(self.hello.disk),
+        };
+        if has_joined && group.is_settled {
+            self.named_at.store(group.index.0, Relaxed);
+        }
+        if has_joined && !self.joined.swap(true, Relaxed) {
             for peer in self.roster.all() {
                 if let Some(connection) = peer.disconnect() {
                     connection.close(connection::CLOSED, JOINED);

@@ -194,7 +194,8 @@ impl Raft {
     }
 
     /// A learner may vote when it lacks no more than what one window can carry, and has shown that it
-    /// runs at all: a voter far behind would stall the quorum [Ongaro14 §4.2.1].
+    /// runs at all: a voter far behind would stall the quorum [Ongaro14 §4.2.1]. It has to hold the newest membership too:
+    /// older ones name disks that were replaced since, and it would refuse the very nodes that need its vote.
     fn is_caught_up(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
@@ -204,6 +205,7 @@ impl Raft {
             p.peer == node
                 && p.is_heard()
                 && p.matched > Index::ZERO
+                && p.matched >= self.members.newest().0
                 && p.matched.0.saturating_add(window) >= self.log.last().0
         })
     }

@@ -7,6 +7,7 @@ use crate::support::{TIMEOUT, group::Group, load::Load, until};
 use consensus_core::{
     NodeId,
     runtime::{ManageError, Management},
+    storage::{founding::Founding, wal::RealFileSystem},
 };
 use net_quic::{
     Counter,
@@ -149,8 +150,8 @@ async fn a_multipaxos_group_is_replaced_node_by_node_under_load() {
 
 /// A node whose disk is lost comes back under its number with another disk. The group goes on without it,
 /// adds it as a learner, and counts its vote only when it has caught up.
-async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options) {
-    let mut group = Group::<A>::of_three("lost", options).await;
+async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk: bool) {
+    let mut group = Group::<A>::of_three(&format!("lost-{names_disk}"), options).await;
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
     load.goes_on(200).await;
@@ -159,7 +160,9 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options) {
     fs::remove_dir_all(group.folder.data(2)).unwrap();
     load.goes_on(50).await;
 
-    let disk = group.format(2);
+    let disk = Some(group.format(2))
+        .filter(|_| names_disk)
+        .unwrap_or_default();
     let member = net_quic::member(NodeId(2), disk, address);
     let index = operator.readmit(member.clone(), TIMEOUT).await.unwrap();
     // Not a second time: it is a member now.
@@ -184,10 +187,110 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_disk_of_a_raft_group_is_replaced() {
-    a_lost_disk_is_replaced::<raft::Raft>(raft::Options::default()).await;
+    a_lost_disk_is_replaced::<raft::Raft>(raft::Options::default(), true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_may_be_readmitted_with_any_disk() {
+    a_lost_disk_is_replaced::<raft::Raft>(raft::Options::default(), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
-    a_lost_disk_is_replaced::<multipaxos::MultiPaxos>(multipaxos::Options::default()).await;
+    a_lost_disk_is_replaced::<multipaxos::MultiPaxos>(multipaxos::Options::default(), true).await;
+}
+
+/// The first node was down while the group grew. It and the blank disk are a majority of the members that it knows: it was elected,
+/// and served without all that had been committed meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
+    let mut group = Group::<raft::Raft>::of_three("behind", raft::Options::default()).await;
+    let (operator, founders) = (group.operator.clone(), group.founders.clone());
+    until("the first node has kept the disk of the third", || {
+        let founding = Founding::read(&RealFileSystem, &group.folder.data(1)).unwrap();
+        founding.is_some_and(|founding| founding.disks.contains_key(&NodeId(3)))
+    })
+    .await;
+    group.stop(1).await;
+    group.grow(4..=5).await;
+    group.stop(3).await;
+    fs::remove_dir_all(group.folder.data(3)).unwrap();
+    let member = net_quic::member(NodeId(3), group.format(3), founders[&NodeId(3)]);
+    let entry = operator.readmit(member, TIMEOUT).await.unwrap();
+    let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
+    for id in [2, 4, 5] {
+        group.stop(id).await;
+    }
+
+    let third = Some(founders[&NodeId(3)]);
+    group.join(3, Joins::Again(entry), third).await;
+    group
+        .join(1, Joins::Founds, Some(founders[&NodeId(1)]))
+        .await;
+    let refused = || group.nodes[&1].stats().count(Counter::OtherDisk);
+    until("it is turned away, or has voted", || {
+        refused() > 2 || group.leader().is_some()
+    })
+    .await;
+    assert_eq!(group.leader(), None);
+
+    // Once the third node has caught up, the first one takes it although its own log names no disk.
+    group.stop(1).await;
+    group
+        .join(2, Joins::Founds, Some(founders[&NodeId(2)]))
+        .await;
+    for (id, address) in others {
+        group.join(id, Joins::New, Some(address)).await;
+    }
+    operator.promote(NodeId(3), TIMEOUT).await.unwrap();
+    operator
+        .transfer_leadership(Some(NodeId(3)), TIMEOUT)
+        .await
+        .unwrap();
+    group
+        .join(1, Joins::Founds, Some(founders[&NodeId(1)]))
+        .await;
+    until("the first node has caught up", || {
+        group.nodes[&1]
+            .group()
+            .is_some_and(|known| known.index > entry)
+    })
+    .await;
+}
+
+/// The log of the first node names a disk that the fourth has lost since. It refused the new one for as long as that led, and no
+/// leader was elected where only that one could be.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
+    let mut group = Group::<raft::Raft>::of_three("earlier", raft::Options::default()).await;
+    let (operator, fourth) = (group.operator.clone(), NodeId(4));
+    group.grow(4..=4).await;
+    until("the first node knows the fourth", || {
+        group.nodes[&1]
+            .group()
+            .is_some_and(|known| known.is_voter(fourth))
+    })
+    .await;
+    let address = group.nodes[&4].address();
+    group.stop(1).await;
+    operator.remove(fourth, TIMEOUT).await.unwrap();
+    group.stop(4).await;
+    fs::remove_dir_all(group.folder.data(4)).unwrap();
+    let member = net_quic::member(fourth, group.format(4), address);
+    let entry = operator.add_learner(member, TIMEOUT).await.unwrap();
+    group.join(4, Joins::Again(entry), Some(address)).await;
+    operator.promote(fourth, TIMEOUT).await.unwrap();
+    operator
+        .transfer_leadership(Some(fourth), TIMEOUT)
+        .await
+        .unwrap();
+
+    let first = group.founders[&NodeId(1)];
+    group.join(1, Joins::Founds, Some(first)).await;
+    until("the first node has caught up", || {
+        group.nodes[&1]
+            .group()
+            .is_some_and(|known| known.index > entry)
+    })
+    .await;
 }

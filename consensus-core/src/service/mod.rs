@@ -23,7 +23,7 @@ pub use crate::apps::{bank::accounts as bank, churn::Churn, kv::store as key_val
 #[deprecated(note = "is called `Churn`")]
 pub type Unrest = Churn;
 
-use crate::{ClientId, Epoch, Index, NodeId, Protocol, Sequence, Time};
+use crate::{ClientId, DiskId, Epoch, Index, NodeId, Protocol, Sequence, Time};
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 use core::task::Waker;
@@ -174,6 +174,12 @@ pub trait Service<P: Protocol> {
     /// time.
     fn woken_by(&mut self, waker: Waker) {
         let _ = waker;
+    }
+
+    /// The node did not found its group with this disk. An earlier disk of the node may have had the same [`Boot`](crate::Boot)
+    /// numbers, so what the service numbers by them is not unique. Called before any call or event.
+    fn joined_with(&mut self, disk: DiskId) {
+        let _ = disk;
     }
 
     /// Whether release 0.1.0 must not open the node's log any more, because it would lose what this service does. A

@@ -251,3 +251,13 @@ async fn a_node_whose_handshake_is_under_way_is_told_too_that_the_first_group_ha
         assert!(why.contains("added this node"), "{why}");
     }
 }
+
+/// Clients of the first release would close the connection, and could never call this node.
+#[tokio::test]
+async fn only_nodes_are_told_by_which_entry_this_one_was_readmitted() {
+    let config = config(&ClusterCa::generate(CLUSTER).unwrap());
+    let endpoint = Endpoint::bind_as(config, Joins::Again(Index(9)), true).unwrap();
+    let told = |role| endpoint.shared.hello_to(role).readmitted;
+    let roles = [Role::Node(THREE), Role::Client, Role::Operator];
+    assert_eq!(roles.map(told), [Some(Index(9)), None, None]);
+}

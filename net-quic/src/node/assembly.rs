@@ -109,7 +109,10 @@ impl<A: Runnable> Assembly<A> {
         });
         let frame_bytes_max = endpoint.frame_bytes_max() as usize;
         let protocol = A::within(self.protocol, frame_bytes_max);
-        let service = service(&protocol, &self.members, node, boot);
+        let mut service = service(&protocol, &self.members, node, boot);
+        if !self.members.contains(node) {
+            service.joined_with(self.disk_id);
+        }
         let hands_over =
             A::CONTRACT == Contract::ReplicatedLog && !A::is_led_from_outside(&protocol);
         // Wrong options are reported by the start.

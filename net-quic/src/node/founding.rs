@@ -244,7 +244,7 @@ impl Kept {
         for (node, disk) in disks {
             let is_founder = match &founding.founders {
                 Founders::Nodes(founders) => founders.contains(&node),
-                // A node that was added later says so in its hello.
+                // A node that was added later says so in its hello, unless it was readmitted and is blank yet: the log names that.
                 Founders::InLog => true,
                 Founders::Unknown => self.is_host,
             };

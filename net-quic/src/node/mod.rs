@@ -237,7 +237,7 @@ async fn start_limited<A: Runnable>(
     limit.has_begun(durable);
     // Only groups with a leader rest. Nodes without a replica of them send signs of life too, for all get them. Wrong options are
     // reported by the start.
-    let may_rest = members.iter().any(|member| {
+    let may_rest = members.iter().chain([node]).any(|member| {
         let config = A::config(&settings.protocol, &members, member);
         config.is_ok_and(|config| A::elects_leader(&config))
     });
@@ -254,7 +254,13 @@ async fn start_limited<A: Runnable>(
         limits: settings.limits,
         link: settings.link,
     };
-    let endpoint = Endpoint::bind_as(config, joined)?;
+    // A machine without a replica has made no promises, and no log of its own will ever name it.
+    let own = A::config(&settings.protocol, &members, node);
+    let joins = match own.is_ok_and(|config| A::elects_leader(&config)) {
+        false if joined => Joins::New,
+        _ => settings.joins,
+    };
+    let endpoint = Endpoint::bind_as(config, joins, A::CONTRACT == Contract::ReplicatedLog)?;
     if let Some(founding) = founding {
         founding.guard(&endpoint);
     }
@@ -321,7 +327,11 @@ fn place<A: Runnable>(settings: &Settings<A>) -> Result<(Members, SocketAddr), S
         Joins::New => {
             A::CONTRACT == Contract::ReplicatedLog && !settings.members.contains_key(&node)
         }
-        Joins::Again(_) => A::CONTRACT == Contract::ReplicatedLog,
+        // Where the numbers of the nodes are fixed, another one would be taken for a further founder.
+        Joins::Again(_) => {
+            A::CONTRACT == Contract::ReplicatedLog
+                || (A::READMITS && settings.members.contains_key(&node))
+        }
     };
     let address = own.filter(|_| may_start);
     let address = address.ok_or(StartError::Members { node, source: None })?;

@@ -48,7 +48,7 @@ pub struct Settings<A: Runnable> {
 
 /// How a node became a member of its group. It has to be given, and be the same, at each of its starts.
 ///
-/// Only groups with a replicated log accept new members: see
+/// Only groups with a replicated log accept new members, and shards readmit their founders: see
 /// [`Management`](consensus_core::runtime::Management). A new member follows at first, and votes when
 /// the log says so.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -65,7 +65,8 @@ pub enum Joins {
     /// [founders](Settings::members).
     ///
     /// **Never start it before that**: it has forgotten what its disk had promised, and until the group
-    /// has gone on without it, its answers could be counted for an earlier leader.
+    /// has gone on without it, its answers could be counted for an earlier leader. Once it runs, nodes whose logs lack
+    /// that entry refuse it until its own log has it, if they know its old disk: see [`name_disks`](super::name_disks).
     Again(Index),
 }
 

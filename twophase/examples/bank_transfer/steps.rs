@@ -138,6 +138,10 @@ where
         self.inner.woken_by(waker);
     }
 
+    fn joined_with(&mut self, disk: consensus_core::DiskId) {
+        self.inner.joined_with(disk);
+    }
+
     fn forbids_downgrade(&self) -> bool {
         self.inner.forbids_downgrade()
     }

@@ -95,7 +95,7 @@ pub(super) fn older_file(config: &Config) -> Option<String> {
     }
     let founders = config.group_ids().find_map(founders)?;
     let (_, disk) = wal::whose(&config.data).ok()?;
-    // Which entry of the log has readmitted the node makes no difference to a start.
+    // The node finds in its log which entry has readmitted it.
     let joins = joins(config.readmitted(Index(1)));
     // `--rejoin` has added them for a node that had founded its group alone.
     let listed = config.founders();

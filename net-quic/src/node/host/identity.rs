@@ -10,15 +10,14 @@
 //!
 //! | meant for | is taken by |
 //! |---|---|
-//! | a founder: the log names no disk | the founder |
-//! | this replica | this replica, which knows from then on that the group has taken it in |
-//! | an earlier replica on this disk | this replica, once it knows that |
+//! | this replica | this replica |
+//! | a founder: the log names no disk | the founder; a later replica once its own log names it |
+//! | an earlier replica on this disk | this replica, once its own log names it |
 //! | any other | none |
 //!
-//! So a candidate that has missed the removal gets no vote from a replica that may have voted before, until the
-//! removal is certainly committed: a group adds a node under a new identity only after that. From then on a majority
-//! without the removed replica has gone on, and no earlier leader finds one of its own, whatever the new replica
-//! answers [Ongaro14 §4]. And what a removed replica has sent, late on its way, is not taken for its successor's.
+//! So a candidate that has missed the removal gets no vote from a replica that may have voted before, until that
+//! holds all that was committed before the removal: a group adds a node under a new identity only after that. It is not enough
+//! that the removal is committed, for the candidate's members may be older still, and the two a majority of them. And what a removed replica has sent, late on its way, is not taken for its successor's.
 //!
 //! A disk that was lost and replaced by an empty one has forgotten its promises too. A sender of which the group's log says
 //! nothing but its node is taken for the founder only on the disk with which it founded the group: see
@@ -111,7 +110,7 @@ pub(super) struct Names {
     disk: Name,
     removed: Lsn,
     identity: DiskId,
-    /// The group has taken this replica in: always true of a founder.
+    /// Its own log names this replica: always true of a founder.
     is_known: AtomicBool,
     is_founder: bool,
     /// Its own log names it: always true of one that joins.
@@ -166,6 +165,14 @@ impl Names {
             .for_each(|member| each(member.disk));
     }
 
+    /// Whether the group has settled that `node` does not vote, so that it needs no promises of an earlier disk.
+    fn is_learner(&self, node: NodeId) -> bool {
+        let group = self.group.get().and_then(|group| group.borrow().clone());
+        group.is_some_and(|group| {
+            group.is_settled && group.member(node).is_some() && !group.is_voter(node)
+        })
+    }
+
     /// For whom a message to `node` is meant.
     fn of(&self, node: NodeId) -> Name {
         let (mut first, mut are_several) = (None, false);
@@ -184,7 +191,6 @@ impl Names {
         if self.is_known.load(Relaxed) {
             return true;
         }
-        // After a restart its own log says so.
         let is_known = self.is_named();
         self.is_known.fetch_or(is_known, Relaxed);
         is_known
@@ -218,10 +224,7 @@ impl Names {
         }
         match (to.number ^ self.disk.number).cmp(&self.removed.0) {
             Ordering::Less => self.is_known(),
-            Ordering::Equal => {
-                self.is_known.store(true, Relaxed);
-                true
-            }
+            Ordering::Equal => true,
             Ordering::Greater => false,
         }
     }
@@ -240,7 +243,10 @@ impl Names {
                 }
             }
         });
-        is_other |= !is_named && !sender.was_added && !self.disks.is_founding(node);
+        is_other |= !is_named
+            && !sender.was_added
+            && !self.disks.is_founding(node)
+            && !self.is_learner(node);
         if is_other {
             // One that was added may be later than this log, and looks the same as a disk that was lost and comes back.
             let why = match sender.was_added {
@@ -443,6 +449,12 @@ mod tests {
 
     fn knows_and_meets(identity: DiskId, disks: MemberDisks) -> Names {
         let names = Names::new((NodeId(1), GROUP), (OTHER, Lsn(0)), true, disks);
+        names.follow(naming(identity));
+        names
+    }
+
+    /// The members of a log that says so.
+    fn naming(identity: DiskId) -> watch::Receiver<Option<Arc<Group>>> {
         let voters = [(1, DiskId(0)), (3, identity)].map(|(node, disk)| Member {
             node: NodeId(node),
             disk,
@@ -457,8 +469,7 @@ mod tests {
             members,
             is_settled: true,
         };
-        names.follow(watch::channel(Some(Arc::new(group))).1);
-        names
+        watch::channel(Some(Arc::new(group))).1
     }
 
     fn successor(removed: u64) -> Names {
@@ -471,13 +482,15 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_answers_nobody_before_the_group_knows_it() {
+    fn a_successor_answers_no_node_that_lags_before_it_has_caught_up() {
         let (second, has_missed_it) = (successor(812), knows(DiskId(0)));
         assert!(!reaches(&has_missed_it, &second));
         assert!(!reaches(&knows(DISK), &second), "it means the first");
         assert!(!reaches(&knows(identity(DISK, Lsn(900))), &second));
         assert!(reaches(&knows(second.identity), &second));
-        // The removal is committed: those that lag may be answered, and have to be, if this one leads.
+        assert!(!reaches(&has_missed_it, &second), "its log is empty yet");
+        second.follow(naming(second.identity));
+        // It has caught up: those that lag may be answered, and have to be, if this one leads.
         assert!(reaches(&has_missed_it, &second) && reaches(&knows(DISK), &second));
         assert!(!reaches(&knows(identity(DISK, Lsn(900))), &second));
         assert!(!reaches(&knows(OTHER), &second), "another disk's");
