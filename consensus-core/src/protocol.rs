@@ -231,6 +231,11 @@ pub trait Invariants<P: Protocol>: Clone {
     /// The property that no longer holds.
     fn stepped(&mut self, node: NodeId, state: &P) -> Result<(), Violation>;
 
+    /// `node` goes on with an empty disk: its group has readmitted it. Default: nothing is known of disks.
+    fn disk_replaced(&mut self, node: NodeId) {
+        let _ = node;
+    }
+
     /// How often each property of [`Self::PROPERTIES`] has been judged, in that order, so that a
     /// report can show that a check really ran.
     fn judged(&self) -> &[u64];

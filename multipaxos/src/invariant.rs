@@ -80,6 +80,8 @@ pub struct MultiPaxosInvariants {
     /// and the first new command.
     recovered: BTreeMap<(Ballot, Index), (Index, Index)>,
     disks: BTreeMap<NodeId, Disk>,
+    /// What readmitted founders take for the first voters: the others. They decide no slot by that.
+    assumed: Vec<Tally>,
     judged: [u64; 8],
 }
 
@@ -269,7 +271,10 @@ impl MultiPaxosInvariants {
         // A membership from a snapshot comes with the snapshot's index, not with its entry's.
         let known = |reign: &Reign| reign.voters == voters;
         let holds = reign.map_or_else(|| self.reigns.iter().any(known), known);
-        self.judge(MEMBERS, holds, || {
+        // A snapshot of such a node may hold them too.
+        let is_assumed =
+            reign.is_none_or(|_| entry == Index::ZERO) && self.assumed.contains(&voters);
+        self.judge(MEMBERS, holds || is_assumed, || {
             format!("node {node} was told members in {entry} that were never chosen there")
         })
     }
@@ -339,6 +344,7 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             told: BTreeMap::new(),
             recovered: BTreeMap::new(),
             disks: BTreeMap::new(),
+            assumed: vec![],
             judged: [0; 8],
         };
         history.begin_reign(Index::ZERO, Index::ZERO, &config.members);
@@ -413,6 +419,17 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
         debug_assert!(state.slots.base() <= state.told && state.told <= state.chosen);
         debug_assert!(state.chosen <= state.slots.last());
         self.kept(node, state)
+    }
+
+    fn disk_replaced(&mut self, node: NodeId) {
+        self.disks.remove(&node);
+        self.promised.remove(&node);
+        let mut others = Tally::EMPTY;
+        let founders = self.members.others(node);
+        for founder in founders.filter(|it| self.reigns[0].voters.has(&self.members, *it)) {
+            others.add(&self.members, founder);
+        }
+        self.assumed.push(others);
     }
 
     fn judged(&self) -> &[u64] {

@@ -7,7 +7,7 @@ use crate::{
     node::{Raft, Role},
     record::Record,
 };
-use alloc::{collections::BTreeMap, format, string::String};
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use consensus_core::{
     Boot, Epoch, Index, Invariants, NodeId, Violation, contract::replicated_log::Event, log::Run,
     majority,
@@ -38,6 +38,8 @@ pub struct RaftInvariants {
     terms: BTreeMap<NodeId, u64>,
     /// What each node's disk holds.
     disks: BTreeMap<NodeId, Disk>,
+    /// Disks that were replaced. A leader that is behind may still count what they have acknowledged.
+    lost: Vec<(NodeId, Disk)>,
     /// The term of each leader, the end of its log, and up to where it has committed.
     ends: BTreeMap<NodeId, (u64, Index, Index)>,
     /// How many voters there are, while no log contains a change, on disk or in memory.
@@ -174,11 +176,10 @@ impl RaftInvariants {
         let Some(epoch) = state.log.epoch(index).filter(|e| e.round() == state.term) else {
             return Ok(());
         };
-        let disks = &self.disks;
         let holds = |voter| {
-            disks
-                .get(&voter)
-                .is_some_and(|disk| disk.holds(index, epoch))
+            let lost = self.lost.iter().filter(|(node, _)| *node == voter);
+            let mut disks = lost.map(|(_, disk)| disk).chain(self.disks.get(&voter));
+            disks.any(|disk| disk.holds(index, epoch))
         };
         let is_quorum = state
             .members
@@ -285,6 +286,7 @@ impl Invariants<Raft> for RaftInvariants {
             committed: BTreeMap::new(),
             terms: BTreeMap::new(),
             disks: BTreeMap::new(),
+            lost: Vec::new(),
             ends: BTreeMap::new(),
             voters: Some(config.members.voters.len()),
             judged: [0; 8],
@@ -358,6 +360,12 @@ impl Invariants<Raft> for RaftInvariants {
                 Ok(())
             }
         }
+    }
+
+    fn disk_replaced(&mut self, node: NodeId) {
+        self.votes.retain(|(voter, _), _| *voter != node);
+        self.lost
+            .extend(self.disks.remove(&node).map(|disk| (node, disk)));
     }
 
     fn judged(&self) -> &[u64] {

@@ -90,8 +90,8 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) recent: Vec<replicated_log::Event>,
     /// Requests to the group in this batch. Empty between batches.
     pub(super) asks: Vec<replicated_log::Request>,
-    /// The membership, as the group last reported it.
-    pub(super) members: Option<Membership>,
+    /// The membership and its entry, as the group last reported them.
+    pub(super) members: Option<(Index, Membership)>,
     /// The snapshot that the group's log builds on, the newest one, and those that are yet to be restored.
     pub(super) snapshots: Vec<Snapshot>,
     /// Snapshots that are not wholly written. The first one is being written.
@@ -302,6 +302,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// The replica of the group.
     pub(crate) const fn replica(&self) -> &G {
         &self.group.protocol
+    }
+
+    /// The group's membership, its entry, and whether that is committed and alone in force.
+    pub(crate) fn members(&self) -> Option<(&Membership, Index, bool)> {
+        let (index, members) = self.members.as_ref()?;
+        let is_settled = *index <= self.applied && members.outgoing.is_empty();
+        Some((members, *index, is_settled))
     }
 
     /// How many records of the hosted node are kept here.

@@ -8,8 +8,8 @@ use super::{
     log::{Applied, Holder},
 };
 use crate::{
-    Algorithm, Boot, Effects, Epoch, Input, Lsn, NodeId, Protocol, Time, Token, Wire,
-    contract::replicated_log::{Event, Request},
+    Algorithm, Boot, Effects, Epoch, Index, Input, Lsn, NodeId, Protocol, Time, Token, Wire,
+    contract::replicated_log::{Event, MemberChange, Request},
     log::{Commands, EntryKind, Run},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -24,6 +24,8 @@ const AGAIN: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::fr
 
 /// The token of a request for another leader: that of no run, which a refusal would end.
 const TRANSFER: Token = Token(0);
+/// The same for a change of members. Whoever wants one asks until the members show it.
+const CHANGE: Token = Token(u64::MAX);
 
 /// The role of this machine for the hosted node.
 #[derive(Clone)]
@@ -67,6 +69,11 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     hosted.answered(*token, *index);
                 }
             }
+            Event::Appended { token: CHANGE, .. }
+            | Event::Rejected {
+                token: Some(CHANGE),
+                ..
+            } => {}
             // A proposal of this run was placed under another epoch: this machine led, was deposed, and leads
             // again.
             Event::Appended { token, epoch, .. } => {
@@ -86,7 +93,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     self.lose(effects);
                 }
             }
-            Event::MembersChanged { members, .. } => self.members = Some((**members).clone()),
+            Event::MembersChanged { index, members } => {
+                self.members = Some((*index, (**members).clone()))
+            }
             Event::SendSnapshot { to, manifest } => self.send_snapshot(*to, manifest, effects),
             Event::Restore(manifest) => self.restore(manifest, effects),
         }
@@ -105,6 +114,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let to = to.filter(|node| !is_lost(*node));
             self.successor = to;
             self.ask_for_leader(to);
+        }
+    }
+
+    /// Asks the group to change its members, unless they are no longer those of the entry `since`.
+    pub(crate) fn change_members(&mut self, since: Index, change: MemberChange) {
+        if matches!(self.members(), Some((_, index, true)) if index == since) {
+            let (token, changes) = (CHANGE, alloc::vec![change]);
+            self.asks.push(Request::ChangeMembers { token, changes });
         }
     }
 

@@ -90,7 +90,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Takes a snapshot of everything applied, if there is anything new in it.
     pub(super) fn compact(&mut self, effects: &mut Effects<Self>) {
-        let Some(members) = self.members.clone() else {
+        let Some((_, members)) = self.members.clone() else {
             return;
         };
         if self.applied <= self.compacted() || !self.unwritten.is_empty() {

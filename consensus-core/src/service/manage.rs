@@ -27,10 +27,15 @@ impl Manage {
     pub(crate) fn led_by(leader: NodeId) -> Bytes {
         done(leader)
     }
+
+    /// The answer to a change: its entry.
+    pub(crate) fn changed_by(entry: Index) -> Bytes {
+        done(entry)
+    }
 }
 
 /// The membership of a group, as one node knows it.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Group {
     /// The log entry with this membership; zero for the initial one.
     pub index: Index,
@@ -57,7 +62,7 @@ impl Group {
     }
 
     /// Whether the membership shows the effect of `change`.
-    fn shows(&self, change: &MemberChange) -> bool {
+    pub(crate) fn shows(&self, change: &MemberChange) -> bool {
         match change {
             MemberChange::AddLearner(member) => self.member(member.node) == Some(member),
             MemberChange::Promote(node) => self.is_voter(*node),
@@ -153,7 +158,7 @@ impl Manager {
             Manage::Transfer(_) => false,
         });
         if let Some(pending) = shown {
-            out.answer(pending.id, Answer::Done(done(group.index)));
+            out.answer(pending.id, Answer::Done(Manage::changed_by(group.index)));
         }
     }
 

@@ -19,6 +19,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     const NAME: &'static str = "sharded";
     const CONTRACT: Contract = Contract::AtomicCommit;
     const EXPECTED: &'static [&'static str] = C::EXPECTED;
+    const READMITS: bool = G::READMITS;
 
     type Options = Options<G, C>;
     type Service = StoreService;
@@ -32,8 +33,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         Config::new(options, members, node)
     }
 
-    fn service(options: &Options<G, C>, _: &Members, _: NodeId, boot: Boot) -> StoreService {
-        let service = StoreService::new(options.shards, options.store, boot);
+    fn service(
+        options: &Options<G, C>,
+        members: &Members,
+        node: NodeId,
+        boot: Boot,
+    ) -> StoreService {
+        // Options that do not fit are reported with the configuration.
+        let placement = options.placement(members, node).ok();
+        let service =
+            StoreService::new(options.shards, options.store, boot).managing(placement, node);
         #[cfg(feature = "faults")]
         let service = service.with_fault(options.fault);
         service

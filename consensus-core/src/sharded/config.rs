@@ -1,7 +1,8 @@
-//! Options of a sharded cluster, the placement of its shards, and the configuration of each machine.
+//! Options of a sharded cluster, and the configuration of each machine.
 
 use super::{
     CommitAlgorithm,
+    placement::Placement,
     store::{ITEM_BYTES, Limits},
 };
 use crate::{
@@ -9,11 +10,7 @@ use crate::{
     replicated::{LogAlgorithm, host::HostConfig},
     sorted::SortedMap,
 };
-use alloc::{
-    format,
-    string::{String, ToString as _},
-    vec::Vec,
-};
+use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 
 /// Options that hold for a whole cluster.
@@ -89,8 +86,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> fmt::Debug for Options<G, C> {
 /// One machine's configuration.
 pub struct Config<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) node: NodeId,
-    /// The machines with a replica of each shard.
-    pub(super) replicas: SortedMap<NodeId, Vec<NodeId>>,
+    pub(super) placement: Placement,
     /// The shards with a replica on this machine.
     pub(super) hosts: SortedMap<NodeId, HostConfig<G, C>>,
     /// The configuration of every group at one of its replicas, for invariants.
@@ -100,7 +96,8 @@ pub struct Config<G: LogAlgorithm, C: CommitAlgorithm> {
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
-    /// Validates the options.
+    /// Validates the options. A machine that is not among `members` is the founder that they lack, and was readmitted with an empty
+    /// disk.
     ///
     /// # Errors
     /// A message for the operator when the options do not fit the members.
@@ -118,28 +115,24 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
         if options.store.read_bytes_max <= ITEM_BYTES {
             return Err(format!("read_bytes_max must be more than {ITEM_BYTES}"));
         }
-        let count = options.replicas.unwrap_or(members.count());
-        if count == 0 || count > members.count() {
-            let machines = members.count();
-            return Err(format!("replicas = {count}: there are {machines} machines"));
-        }
-        let shards =
-            Members::new((1..=options.shards).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
+        let placement = options.placement(members, node)?;
+        let shards = &placement.shards;
         let commit = C::coordinated_by_all(options.commit.clone());
-        let (mut replicas, mut hosts, mut groups) =
-            (SortedMap::new(), SortedMap::new(), SortedMap::new());
-        for shard in shards.iter() {
-            let first = usize::from(shard.0 - 1) % members.count();
-            let machines = members.iter().chain(members.iter()).skip(first).take(count);
-            let group = Members::new(machines).map_err(|e| e.to_string())?;
-            let machines: Vec<NodeId> = group.iter().collect();
-            groups.insert(shard, G::config(&options.group, &group, machines[0])?);
-            if machines.contains(&node) {
+        let (mut hosts, mut groups) = (SortedMap::new(), SortedMap::new());
+        for (shard, group) in placement.groups() {
+            let first = group.iter().next().unwrap_or(node);
+            groups.insert(shard, G::config(&options.group, group, first)?);
+            if group.contains(node) {
+                // With itself among them, a blank replica would stand for election.
+                let founders = Members::new(group.iter().filter(|it| members.contains(*it)));
+                let group = founders.map_err(|_| {
+                    format!("machine {node} had the only replica of shard {shard}: put its data folder back")
+                })?;
                 let host = HostConfig {
                     node,
                     // The host takes a refusal for the end of its leadership.
                     group: G::never_busy(G::config(&options.group, &group, node)?),
-                    hosted: C::config(&commit, &shards, shard)?,
+                    hosted: C::config(&commit, shards, shard)?,
                     reclaim_every: options.reclaim_every,
                     compact_every: options.compact_every,
                     snapshot_part: options.snapshot_part,
@@ -147,38 +140,35 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
                 };
                 hosts.insert(shard, host);
             }
-            replicas.insert(shard, machines);
         }
         Ok(Self {
             node,
-            replicas,
             hosts,
             groups,
-            commit: C::config(&commit, &shards, NodeId(1))?,
+            commit: C::config(&commit, shards, NodeId(1))?,
+            placement,
         })
     }
 
     /// How many shards there are.
     pub(super) fn shards(&self) -> u32 {
-        self.replicas.len() as u32
+        self.placement.shards.count() as u32
     }
 
     /// The machine that takes a shard over from this one. Left to themselves, groups at rest would all choose the same.
     pub(super) fn successor(&self, shard: NodeId) -> Option<NodeId> {
-        let machines = self.replicas.get(&shard)?.iter();
-        let others: Vec<_> = machines.filter(|machine| **machine != self.node).collect();
+        let machines = self.placement.machines_of(shard);
+        let others: Vec<_> = machines.filter(|machine| *machine != self.node).collect();
         let place = usize::from(shard.0).checked_rem(others.len())?;
-        Some(*others[place])
-    }
-
-    /// Whether a machine has a replica of a shard.
-    pub(super) fn has_replica(&self, machine: NodeId, shard: NodeId) -> bool {
-        let machines = self.replicas.get(&shard);
-        machines.is_some_and(|machines| machines.contains(&machine))
+        Some(others[place])
     }
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Options<G, C> {
+    pub(super) fn placement(&self, members: &Members, node: NodeId) -> Result<Placement, String> {
+        Placement::new((self.shards, self.replicas), members, node)
+    }
+
     #[cfg(feature = "faults")]
     fn is_unproven(&self) -> bool {
         self.fault == Some(super::PlantedBug::UnprovenLeader)
@@ -197,7 +187,7 @@ where
     fn clone(&self) -> Self {
         Self {
             node: self.node,
-            replicas: self.replicas.clone(),
+            placement: self.placement.clone(),
             hosts: self.hosts.clone(),
             groups: self.groups.clone(),
             commit: self.commit.clone(),

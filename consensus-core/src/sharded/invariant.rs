@@ -101,6 +101,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
             Event::Node { shard, event, .. } => self.commit.told(*shard, event),
             Event::Hosting { .. }
             | Event::Begun { .. }
+            | Event::Members { .. }
             | Event::Asked { .. }
             | Event::Answered { .. }
             | Event::HandedOver { .. } => Ok(()),
@@ -115,6 +116,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
         }
         self.count();
         Ok(())
+    }
+
+    fn disk_replaced(&mut self, node: NodeId) {
+        for shard in self.shards.values_mut() {
+            shard.group.disk_replaced(node);
+        }
     }
 
     fn judged(&self) -> &[u64] {

@@ -4,11 +4,12 @@ use super::{
     CommitAlgorithm, Config, Event, Message, Record, Request, relay::Reachability, route::Route,
 };
 use crate::{
-    Boot, Early, Effects, Input, Lsn, NodeId, Protocol, RecoverError, Time,
+    Boot, Early, Effects, Index, Input, Lsn, NodeId, Protocol, RecoverError, Time,
     replicated::{self, LogAlgorithm, host::Host, inner::Inner, inner::Naming},
+    service::Group,
     sorted::SortedMap,
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use core::fmt;
 
 /// What depends on no record may leave at once.
@@ -25,6 +26,8 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) hosting: BTreeMap<NodeId, Boot>,
     /// The newest run of each shard's node that the application knows to have begun.
     begun: SortedMap<NodeId, Boot>,
+    /// The entry with each shard's members that the application knows, and whether as settled.
+    members: SortedMap<NodeId, (Index, bool)>,
     pub(super) routes: BTreeMap<NodeId, Route>,
     /// How messages travel to the other machines.
     pub(super) reachability: BTreeMap<NodeId, Reachability>,
@@ -134,6 +137,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             config,
             hosting: BTreeMap::new(),
             begun: SortedMap::new(),
+            members: SortedMap::new(),
             routes: BTreeMap::new(),
             reachability: BTreeMap::new(),
             hands_over: false,
@@ -171,6 +175,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             let (run, least) = (host.protocol.hosted_run(), host.released);
             let (begun, _) = host.protocol.host;
             released = Some(released.map_or(least, |released: Lsn| released.min(least)));
+            self.tell_members(shard, effects);
             self.tell_run(shard, run, effects);
             if self.begun.insert(shard, begun).unwrap_or(Boot(0)) != begun {
                 effects.emit_early(Event::Begun { shard }, FREE);
@@ -276,6 +281,20 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         self.shards.insert(shard, host);
     }
 
+    fn tell_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
+        let host = self.shards.get(&shard);
+        if let Some((members, index, is_settled)) = host.and_then(|host| host.protocol.members())
+            && self.members.insert(shard, (index, is_settled)) != Some((index, is_settled))
+        {
+            let group = Box::new(Group {
+                index,
+                members: members.clone(),
+                is_settled,
+            });
+            effects.emit_early(Event::Members { shard, group }, FREE);
+        }
+    }
+
     /// Tells the application when a shard's node begins or ends to run here.
     fn tell_run(&mut self, shard: NodeId, run: Option<Boot>, effects: &mut Effects<Self>) {
         let before = match run {
@@ -306,6 +325,15 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 self.hands_over = true;
                 for (shard, host) in &mut self.shards {
                     host.protocol.hand_over(self.config.successor(*shard));
+                }
+            }
+            Request::ChangeMembers {
+                shard,
+                since,
+                change,
+            } => {
+                if let Some(host) = self.shards.get_mut(&shard) {
+                    host.protocol.change_members(since, *change);
                 }
             }
             Request::Ask { shard, id, body } => {

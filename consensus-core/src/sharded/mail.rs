@@ -75,10 +75,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             route.asked(now, bytes);
         }
         let route = *route;
-        for machine in self.config.replicas.get(&shard).into_iter().flatten() {
-            match route.way(now, *machine, leader) {
-                Way::Direct => self.address(now, *machine, message.clone(), out),
-                Way::Relayed => out.push((*machine, self.relayed(now, None, message.clone()))),
+        for machine in self.config.placement.machines_of(shard) {
+            match route.way(now, machine, leader) {
+                Way::Direct => self.address(now, machine, message.clone(), out),
+                Way::Relayed => out.push((machine, self.relayed(now, None, message.clone()))),
                 Way::Closed => {}
             }
         }
@@ -155,7 +155,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 message,
             } => {
                 // A machine speaks for the shards that it has.
-                if !self.config.has_replica(machine, from) {
+                if !self.config.placement.has_replica(machine, from) {
                     return;
                 }
                 self.routes.entry(from).or_default().heard(run, machine);
@@ -174,7 +174,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 id,
                 body,
             } => {
-                if self.config.has_replica(machine, shard) {
+                if self.config.placement.has_replica(machine, shard) {
                     self.routes.entry(shard).or_default().heard(run, machine);
                     effects.emit_early(Event::Answered { id, body }, FREE);
                 }

@@ -42,6 +42,11 @@
 //!    often for that, a transaction locks all keys, and the read gets what that has found.
 //! 4. A leader answers a read only when its group has proved that it still leads.
 //!
+//! # A machine whose disk is lost
+//!
+//! It is readmitted as a node of one replicated log is: removed, added as a learner with its new disk, started, and promoted. Any
+//! machine takes these [requests](crate::service::Manage), and answers when all shards of the lost one have committed the change.
+//!
 //! # What it costs
 //!
 //! A transaction in one shard takes two message delays, as a command of one Raft group does. Over several shards it takes six, and
@@ -52,7 +57,7 @@
 //!
 //! - The resource of a shard lives in its leader's memory and is rebuilt from the log by the next one. That
 //!   suits small shards.
-//! - There are at most 64 shards, and their number is fixed when the cluster is founded.
+//! - There are at most 64 shards, and their number is fixed when the cluster is founded. So are the numbers of the machines.
 //! - Deleted keys keep their version, and so a little memory.
 //! - Each shard remembers the last transaction of 100,000 clients: of those whose transactions it has coordinated last. When a client
 //!   repeats an older one, it is carried out a second time.
@@ -63,6 +68,7 @@ mod invariant;
 mod machine;
 mod mail;
 mod message;
+mod placement;
 mod relay;
 mod route;
 pub mod store;
@@ -72,7 +78,12 @@ pub use invariant::ShardedInvariants;
 pub use machine::{ShardStatus, Sharded, Timer};
 pub use message::{Message, Record};
 
-use crate::{Algorithm, Boot, NodeId, contract::atomic_commit};
+use crate::{
+    Algorithm, Boot, Index, NodeId,
+    contract::{atomic_commit, replicated_log::MemberChange},
+    service::Group,
+};
+use alloc::boxed::Box;
 use bytes::Bytes;
 
 /// Any commit protocol whose nodes can all coordinate.
@@ -119,6 +130,15 @@ pub enum Request {
     /// This machine is about to stop: the shards that it leads should have other leaders before. Answered by
     /// [`Event::HandedOver`].
     HandOver,
+    /// Change the members of a shard that is led here. Followed by [`Event::Members`] if it is done, and by nothing otherwise.
+    ChangeMembers {
+        /// The shard.
+        shard: NodeId,
+        /// Ignored unless the members are those of this entry.
+        since: Index,
+        /// The change.
+        change: Box<MemberChange>,
+    },
 }
 
 /// What a machine reports to its application.
@@ -137,6 +157,13 @@ pub enum Event {
     Begun {
         /// The shard.
         shard: NodeId,
+    },
+    /// The members of a shard that has a replica here: at the start, when they change, and when the change is settled.
+    Members {
+        /// The shard.
+        shard: NodeId,
+        /// Its members.
+        group: Box<Group>,
     },
     /// An event of a shard's node.
     Node {

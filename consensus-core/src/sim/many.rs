@@ -1,8 +1,11 @@
 //! Runs over many seeds as one test.
 
-use super::{Operated, Outcome, Settings, replay, run, run::draw_options, run_operated, run_with};
+use super::{
+    Operated, Outcome, Settings, Workload, replay, run, run::draw_options, run_operated,
+    run_readmitted, run_with,
+};
 use crate::{Algorithm, Members, NodeId};
-use alloc::{format, string::String, vec::Vec};
+use alloc::{boxed::Box, format, string::String, vec::Vec};
 use core::{any::type_name, ops::Range};
 use std::println;
 
@@ -66,6 +69,41 @@ pub fn hold_operated<A: Algorithm>(
     println!("{sum:?}");
     let least = sum.added.min(sum.removed).min(sum.transferred);
     assert!(least > wanted, "the operator has done little: {sum:?}");
+}
+
+/// Runs `seeds`, in each of which nodes lose their disks and are readmitted: see [`run_readmitted`]. Rest is as in [`hold_operated`].
+///
+/// # Panics
+/// With the violation; and when no more nodes have come back than one in three seeds.
+pub fn hold_readmitted<A: Algorithm>(
+    seeds: Range<u64>,
+    adjust: &dyn Fn(&mut A::Options, bool),
+    prepare: fn(&mut A),
+    workload: fn() -> Option<Box<dyn Workload>>,
+) {
+    // Time for several disks, one after another.
+    let settings = Settings {
+        operations: 600,
+        ..Settings::default()
+    };
+    let (mut readmitted, wanted) = (0, (seeds.end - seeds.start) / 3);
+    for seed in seeds {
+        let may_rest = seed.is_multiple_of(2);
+        let adjust = |options: &mut A::Options| adjust(options, may_rest);
+        let prepare = may_rest.then_some(prepare);
+        let (outcome, operated) =
+            run_readmitted::<A>(seed, &settings, &adjust, prepare, workload());
+        if let Some(violation) = outcome.violation {
+            let (drawn, next) = (outcome.drawn, seed + 1);
+            panic!("seed {seed}: {violation}\n{drawn}\nreplay with the seeds {seed}..{next}");
+        }
+        readmitted += operated.readmitted;
+    }
+    println!("{readmitted} nodes were readmitted");
+    assert!(
+        readmitted > wanted,
+        "only {readmitted} nodes were readmitted"
+    );
 }
 
 /// The name of a type as a test would write it.

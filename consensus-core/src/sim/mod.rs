@@ -19,6 +19,7 @@ mod network;
 mod operator;
 mod phases;
 mod process;
+mod readmission;
 mod run;
 pub mod scenario;
 mod svg;
@@ -32,12 +33,14 @@ pub use disk::Keep;
 pub use faults::KINDS;
 pub use list_append::ListAppend;
 pub use machine::{MachineTest, run_machine};
-pub use many::{first_violation, hold, hold_operated, repeats};
+pub use many::{first_violation, hold, hold_operated, hold_readmitted, repeats};
 pub use may_crash::may_crash;
 pub use minimise::{Minimal, minimise, replay};
 pub use network::NetworkConfig;
 pub use operator::Operated;
-pub use run::{Outcome, Settings, run, run_hosted, run_operated, run_watched, run_with};
+pub use run::{
+    Outcome, Settings, run, run_hosted, run_operated, run_readmitted, run_watched, run_with,
+};
 pub use trace::{TraceEvent, What, name, node};
 pub use transfers::Transfers;
 pub use workload::{KeyValue, Workload};

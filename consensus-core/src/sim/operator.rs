@@ -2,11 +2,12 @@
 //!
 //! Blank nodes are added, which have never been members. Others are removed for good: as soon as the answer says that the
 //! group no longer needs such a node, its process is ended and its disk destroyed. Leadership is handed over, mostly to
-//! named nodes.
+//! named nodes. Or the operator does nothing but [readmit](super::readmission) nodes that lose their disks.
 
 use super::{
     chance::Chance,
     faults::leader,
+    readmission::Readmission,
     world::{World, purpose},
 };
 use crate::{
@@ -32,6 +33,15 @@ pub struct Operated {
     pub removed: u64,
     /// Transfers of leadership to a named node.
     pub transferred: u64,
+    /// Nodes that lost their disks, and vote again with new ones.
+    pub readmitted: u64,
+}
+
+/// What an operator does in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Job {
+    Replaces,
+    Readmits,
 }
 
 pub(super) struct Operator {
@@ -40,6 +50,8 @@ pub(super) struct Operator {
     every: u64,
     /// Nodes that have never been members.
     blank: Vec<NodeId>,
+    /// None where nodes are replaced.
+    readmission: Option<Readmission>,
     pending: Option<Pending>,
     pub(super) done: Operated,
 }
@@ -54,14 +66,18 @@ struct Pending {
 
 impl Operator {
     /// Draws the operator's pace, and how many nodes there are beside the founders 1 to `founders`.
-    pub(super) fn draw(seed: u64, founders: usize) -> Self {
+    pub(super) fn draw(seed: u64, founders: usize, job: Job) -> Self {
         let mut chance = Chance::new(seed, purpose::OPERATOR);
         let first = founders as u16 + 1;
         let last = founders as u16 + chance.within(1..=4) as u16;
         Self {
             every: chance.within(5 * MILLI..=100 * MILLI),
             chance,
-            blank: (first..=last).map(NodeId).collect(),
+            blank: match job {
+                Job::Replaces => (first..=last).map(NodeId).collect(),
+                Job::Readmits => Vec::new(),
+            },
+            readmission: (job == Job::Readmits).then(Readmission::default),
             pending: None,
             done: Operated::default(),
         }
@@ -91,7 +107,11 @@ impl Operator {
             self.answered(world, asked, &Answer::Unknown);
             return world.abandon(place, asked);
         }
-        let Some((place, what)) = self.next(world) else {
+        let next = match &mut self.readmission {
+            Some(readmission) => readmission.next(world, &mut self.chance)?,
+            None => self.next(world),
+        };
+        let Some((place, what)) = next else {
             return Ok(());
         };
         self.pending = Some(Pending {
@@ -143,9 +163,14 @@ impl Operator {
         id: CallId,
         answer: &Answer,
     ) {
-        let Some(Pending { what, .. }) = self.pending.take_if(|pending| pending.id == id) else {
+        let Some(Pending { what, place, .. }) = self.pending.take_if(|pending| pending.id == id)
+        else {
             return;
         };
+        if let Some(readmission) = &mut self.readmission {
+            self.done.readmitted += u64::from(readmission.answered(world, place, answer));
+            return;
+        }
         let is_done = matches!(answer, Answer::Done(_));
         let changes = match what {
             Manage::Transfer(to) => {

@@ -2,7 +2,8 @@
 
 use super::disk::Disk;
 use crate::{
-    Algorithm, Boot, Early, Input, Lsn, NodeId, Outlet, Protocol, Stepper, Time, Timers,
+    Algorithm, Boot, DiskId, Early, Index, Input, Lsn, NodeId, Outlet, Protocol, Stepper, Time,
+    Timers,
     service::{Outbox, Service},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -194,6 +195,8 @@ pub(crate) struct Node<A: Algorithm> {
     /// The present incarnation, or the last one.
     pub(crate) boot: Boot,
     pub(crate) disk: Disk<A::Record>,
+    /// The disk with which its group has readmitted it, and by which entry.
+    pub(crate) readmitted: Option<(DiskId, Index)>,
     pub(crate) clock: Clock,
     /// How many pause faults are active.
     pub(crate) paused: u32,
@@ -220,6 +223,7 @@ impl<A: Algorithm> Node<A> {
             process: None,
             boot: Boot(0),
             disk: Disk::new(),
+            readmitted: None,
             clock: Clock::world(),
             paused: 0,
             slow: 0,

@@ -5,7 +5,7 @@ use super::{
     chance::Chance,
     faults::{Faults, KINDS},
     network::NetworkConfig,
-    operator::{Operated, Operator},
+    operator::{Job, Operated, Operator},
     phases::{Clients, Phases},
     process::Serves,
     trace::TraceEvent,
@@ -156,12 +156,35 @@ pub fn run_operated<A: Algorithm>(
     adjust: &dyn Fn(&mut A::Options),
     prepare: Option<fn(&mut A)>,
 ) -> (Outcome, Operated) {
+    run_job::<A>((seed, settings), adjust, prepare, None, Job::Replaces)
+}
+
+/// As [`run_with`], for an algorithm that [readmits](Algorithm::READMITS) nodes: one after another loses its disk, and an operator
+/// brings it back under its number with an empty one. With `prepare`, nodes may rest as in [`run_hosted`].
+#[must_use]
+pub fn run_readmitted<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    adjust: &dyn Fn(&mut A::Options),
+    prepare: Option<fn(&mut A)>,
+    workload: Option<Box<dyn Workload>>,
+) -> (Outcome, Operated) {
+    run_job::<A>((seed, settings), adjust, prepare, workload, Job::Readmits)
+}
+
+fn run_job<A: Algorithm>(
+    (seed, settings): (u64, &Settings),
+    adjust: &dyn Fn(&mut A::Options),
+    prepare: Option<fn(&mut A)>,
+    workload: Option<Box<dyn Workload>>,
+    job: Job,
+) -> (Outcome, Operated) {
     let operated = Rc::new(Cell::default());
     let application = Application {
-        workload: None,
+        workload,
         serves: None,
         prepare,
-        operated: Some(Rc::clone(&operated)),
+        operated: Some((job, Rc::clone(&operated))),
     };
     let outcome = run_application::<A>(seed, settings, adjust, application, None);
     (outcome, operated.get())
@@ -173,8 +196,8 @@ pub(super) struct Application<A: Algorithm> {
     pub(super) serves: Option<Serves<A>>,
     /// Hosts send signs of life, and protocols are prepared so.
     pub(super) prepare: Option<fn(&mut A)>,
-    /// An operator replaces nodes, and leaves here what it has done.
-    pub(super) operated: Option<Rc<Cell<Operated>>>,
+    /// An operator is at work, and leaves here what it has done.
+    pub(super) operated: Option<(Job, Rc<Cell<Operated>>)>,
 }
 
 pub(super) fn run_application<A: Algorithm>(
@@ -200,7 +223,7 @@ pub(super) fn run_application<A: Algorithm>(
         Err(e) => return refuse(outcome, &e),
     };
     let operator = application.operated.as_ref();
-    let operator = operator.map(|_| Operator::draw(seed, count));
+    let operator = operator.map(|(job, _)| Operator::draw(seed, count, *job));
     let blank = operator.as_ref().map_or(&[][..], Operator::blank);
     outcome.nodes += blank.len();
     let members = match Members::new(founders.iter().chain(blank.iter().copied())) {
@@ -283,7 +306,7 @@ pub(super) fn run_application<A: Algorithm>(
         }),
     };
     run.faults.collect(&run.world);
-    if let (Some(operated), Some(operator)) = (application.operated, &run.operator) {
+    if let (Some((_, operated)), Some(operator)) = (application.operated, &run.operator) {
         operated.set(operator.done);
     }
     let judged = run.world.invariants.judged();

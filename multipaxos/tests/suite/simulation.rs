@@ -4,7 +4,7 @@ use consensus_core::{
     Protocol as _,
     fault::FaultKind,
     service::Churn,
-    sim::{Outcome, Settings, hold, hold_operated, repeats, run_with},
+    sim::{Outcome, Settings, hold, hold_operated, hold_readmitted, repeats, run_with},
 };
 use multipaxos::MultiPaxos;
 use std::time::Duration;
@@ -41,19 +41,32 @@ fn members_and_leaders_may_change_under_faults() {
     }
 }
 
-/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead. Half of the
-/// groups may rest, with heartbeats so short that clients leave time for them.
+/// Groups that may rest have heartbeats so short that clients leave time for that.
+fn operated(options: &mut multipaxos::Options, may_rest: bool) {
+    // Each change costs as many no-ops.
+    options.alpha = 2 + options.alpha % 30;
+    if may_rest {
+        // The shortest that is drawn: a round has to be longer than the way there and back.
+        options.heartbeat = Duration::from_millis(20);
+    }
+}
+
+/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
 #[test]
 fn nodes_may_be_replaced_under_faults() {
+    hold_operated::<MultiPaxos>(0..300, &operated, |node| node.may_rest(1));
+}
+
+/// Under its old number, with a counter of starts that begins anew.
+#[test]
+fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     let adjust = |options: &mut multipaxos::Options, may_rest| {
-        // Each change costs as many no-ops.
-        options.alpha = 2 + options.alpha % 30;
-        if may_rest {
-            // The shortest that is drawn: a round has to be longer than the way there and back.
-            options.heartbeat = Duration::from_millis(20);
-        }
+        operated(options, may_rest);
+        // The group needs the votes of all others meanwhile.
+        (options.unrest.every, options.learners) = (0, 0);
+        (options.phase1, options.phase2) = (None, None);
     };
-    hold_operated::<MultiPaxos>(0..300, &adjust, |node| node.may_rest(1));
+    hold_readmitted::<MultiPaxos>(0..100, &adjust, |node| node.may_rest(1), || None);
 }
 
 /// A leader without a quorum notices within three and a half rounds, and others campaign after two: what

@@ -5,8 +5,8 @@ use consensus_core::{
     fault::FaultKind,
     service::Churn,
     sim::{
-        Outcome, Settings, World, hold, hold_operated, measure::Laboratory, run, run_watched,
-        run_with,
+        Outcome, Settings, World, hold, hold_operated, hold_readmitted, measure::Laboratory, run,
+        run_watched, run_with,
     },
 };
 use raft::Raft;
@@ -90,16 +90,28 @@ fn members_and_leaders_may_change_under_faults() {
     }
 }
 
-/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead. Half of the
-/// groups may rest, with heartbeats so short that clients leave time for them.
+/// Groups that may rest have heartbeats so short that clients leave time for that.
+fn operated(options: &mut raft::Options, may_rest: bool) {
+    if may_rest {
+        options.heartbeat = Duration::from_millis(5);
+    }
+}
+
+/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
 #[test]
 fn nodes_may_be_replaced_under_faults() {
+    hold_operated::<Raft>(0..300, &operated, |node| node.may_rest(1));
+}
+
+/// Under its old number, with a counter of starts that begins anew.
+#[test]
+fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     let adjust = |options: &mut raft::Options, may_rest| {
-        if may_rest {
-            options.heartbeat = Duration::from_millis(5);
-        }
+        operated(options, may_rest);
+        // It would take the vote of a node that the group needs meanwhile.
+        options.unrest.every = 0;
     };
-    hold_operated::<Raft>(0..300, &adjust, |node| node.may_rest(1));
+    hold_readmitted::<Raft>(0..250, &adjust, |node| node.may_rest(1), || None);
 }
 
 /// Which options a seed has depends on its number: no command knows them.

@@ -35,8 +35,8 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     let (mut config, mut problems) = Config::parse(file)?;
     super::name_algorithm::<R>(&mut config);
     protocol::<R>(&config, &mut problems);
-    let can_rejoin = super::can_rejoin::<R>(&config.algorithm);
-    problems.extend(config.shared_address(can_rejoin));
+    let can_rejoin = super::can_rejoin::<R>(&config);
+    problems.extend(config.shared_address(super::holds_groups::<R>(&config.algorithm)));
     if let Some(log) = identity(file, &config, can_rejoin, &mut problems) {
         let found = stored::<R>(&config, &log).map(|problem| advice(problem, can_rejoin));
         // Both may find that the file is older than the disk.
@@ -134,7 +134,12 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
         return problems.push(format!("algorithm `{name}` is none of {known}"));
     }
     problems.extend(super::misplaced::<R>(config));
-    if config.joins != Joins::Founds && !super::can_rejoin::<R>(name) {
+    let may_join = match config.joins {
+        Joins::Founds => true,
+        Joins::New => super::holds_groups::<R>(name),
+        Joins::Again(_) => super::can_rejoin::<R>(config),
+    };
+    if !may_join {
         problems.push(format!("joins: {name} takes in no nodes"));
     }
     problems.extend(config.cannot_join());

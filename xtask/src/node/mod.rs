@@ -64,11 +64,11 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     accept_addresses::<R>(&flags.config, &config)?;
     let identity = config.identity.load().map_err(refused)?;
     if flags.format {
-        let (cluster, can_rejoin) = (identity.name().cluster, can_rejoin::<R>(&config.algorithm));
+        let (cluster, can_rejoin) = (identity.name().cluster, can_rejoin::<R>(&config));
         return format::run(&flags.config, &config, cluster, can_rejoin);
     }
     let wrong = |problem: String| refusal(format!("{}: {problem}", flags.config.display()));
-    if flags.rejoin.is_some() && !can_rejoin::<R>(&config.algorithm) {
+    if flags.rejoin.is_some() && !can_rejoin::<R>(&config) {
         return Err(wrong(format!(
             "--rejoin cannot replace the disk of node {}: put its old data folder back, or {}",
             config.node,
@@ -107,9 +107,9 @@ fn holds_groups<R: Registry>(name: &str) -> bool {
     Catalogue::of::<R>().contract(name) == Contract::ReplicatedLog
 }
 
-/// Whether a group of this algorithm can readmit a node. The members of the others are fixed.
-fn can_rejoin<R: Registry>(name: &str) -> bool {
-    holds_groups::<R>(name)
+/// Whether the cluster can readmit a node: replicated logs can, and shards, which are such logs.
+fn can_rejoin<R: Registry>(config: &Config) -> bool {
+    holds_groups::<R>(&config.algorithm) || config.shards.is_some()
 }
 
 /// Warns of two nodes at one address where one of them may have been removed from the group.
@@ -117,7 +117,7 @@ fn can_rejoin<R: Registry>(name: &str) -> bool {
 /// # Errors
 /// A refusal where the members are fixed.
 fn accept_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result<()> {
-    let can_change = can_rejoin::<R>(&config.algorithm);
+    let can_change = holds_groups::<R>(&config.algorithm);
     match config.shared_address(can_change) {
         Some(problem) if can_change => tracing::warn!("{}: {problem}", file.display()),
         Some(problem) => return Err(refusal(format!("{}: {problem}", file.display()))),

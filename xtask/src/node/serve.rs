@@ -17,7 +17,7 @@ use crate::{
 use anyhow::Context as _;
 use bench::algorithms::Registry;
 use consensus_core::{
-    Contract, NodeId,
+    NodeId,
     runtime::{self, Runnable},
     storage::wal,
 };
@@ -80,10 +80,9 @@ async fn serve<R: Registry, A: Runnable>(
         cluster: settings.cluster,
         node: settings.node,
     };
-    let can_rejoin = A::CONTRACT == Contract::ReplicatedLog;
-    name_disks(&flags.config, &config, who, can_rejoin)?;
+    name_disks(&flags.config, &config, who, A::READMITS)?;
     let started = Replicas::start(&config, settings).await;
-    let mut node = started.map_err(|error| refusal(advice(one_line(&error), can_rejoin)))?;
+    let mut node = started.map_err(|error| refusal(advice(one_line(&error), A::READMITS)))?;
     if let Some(cut) = &node.first().report().torn {
         tracing::warn!(
             ?cut,

@@ -1,5 +1,5 @@
 //! Operation of clusters of real processes: backup, restore, recovery after most nodes are lost, members,
-//! monitoring, settings that change, preferred leaders, upgrade, nodes and transactions of a service.
+//! monitoring, settings that change, preferred leaders, shards, upgrade, nodes and transactions of a service.
 #![allow(clippy::unwrap_used)]
 
 mod added;
@@ -15,6 +15,7 @@ mod monitor;
 mod recover;
 mod service;
 mod settings;
+mod shards;
 mod systemd;
 mod transactions;
 mod upgrade;

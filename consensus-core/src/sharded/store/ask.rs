@@ -1,7 +1,13 @@
 //! What machines say to each other for their clients: questions to the shard that is hosted elsewhere.
 
 use super::{Item, Step};
-use crate::{ClientId, Sequence, codec, contract::atomic_commit::Transaction};
+use crate::{
+    ClientId, Index, NodeId, Sequence, codec,
+    contract::{
+        atomic_commit::Transaction,
+        replicated_log::{MemberChange, Membership},
+    },
+};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -17,6 +23,8 @@ pub(super) enum Ask {
     },
     /// Coordinate this transaction.
     Transact {
+        /// Tells the asking machine from what it was with an earlier disk, which may have had higher numbers.
+        origin: u64,
         /// The client's call, as the asking machine numbers it. Of several questions about one call only the
         /// newest counts.
         call: u64,
@@ -29,13 +37,19 @@ pub(super) enum Ask {
         age: u64,
         steps: Vec<Step>,
     },
+    /// The shard's members. Not answered while they are being changed.
+    Members {},
+    /// The same, and they are changed if they are those of the entry `since`.
+    Change { since: Index, change: MemberChange },
 }
 
 codec! {
     Ask version 1 {
         1 since 1 Log => Read { keys },
-        2 since 1 Log => Transact { call, client, sequence, age, steps },
+        2 since 1 Log => Transact { origin, call, client, sequence, age, steps },
         3 since 1 Log => Seen { transaction, keys },
+        4 since 1 Log => Members {},
+        5 since 1 Log => Change { since, change },
     }
 }
 
@@ -56,6 +70,12 @@ pub(super) enum Reply {
     },
     /// Not carried out. A repeat may succeed.
     Conflict {},
+    /// They are committed, in the entry `index`.
+    Members {
+        shard: NodeId,
+        index: Index,
+        members: Membership,
+    },
 }
 
 codec! {
@@ -64,5 +84,6 @@ codec! {
         2 since 1 Log => Committed { transaction },
         3 since 1 Log => Refused { reason },
         4 since 1 Log => Conflict {},
+        5 since 1 Log => Members { shard, index, members },
     }
 }

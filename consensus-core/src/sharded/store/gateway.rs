@@ -6,7 +6,7 @@ use super::{
     first_call, refusal, shard_of,
 };
 use crate::{
-    Boot, ClientId, NodeId, Sequence, Time, Wire as _,
+    Boot, ClientId, DiskId, NodeId, Sequence, Time, Wire as _,
     contract::atomic_commit::Transaction,
     kv::encode,
     service::{Answer, Call, CallId, Refusal, is_too_much},
@@ -22,7 +22,7 @@ use core::time::Duration;
 
 /// How long a shard may take to answer before it is asked again. A question that is asked twice is carried
 /// out once.
-const AGAIN: Duration = Duration::from_millis(100);
+pub(super) const AGAIN: Duration = Duration::from_millis(100);
 /// After so many questions without an answer comes exponential back-off: the link may be slow, and each question makes it
 /// slower.
 const BACKOFF_AFTER: u32 = 3;
@@ -94,6 +94,8 @@ struct Pending {
 pub(super) struct Gateway {
     shards: u16,
     limits: Limits,
+    /// Where numbers begin on this machine's disk. Zero on that of a founder.
+    origin: u64,
     /// The number of the newest call and question.
     newest: u64,
     pending: BTreeMap<u64, Pending>,
@@ -149,6 +151,7 @@ impl Gateway {
         Self {
             shards,
             limits,
+            origin: 0,
             newest: first_call(boot),
             pending: BTreeMap::new(),
             bytes: 0,
@@ -165,7 +168,14 @@ impl Gateway {
         self.due.first().map(|(at, _)| *at)
     }
 
-    const fn number(&mut self) -> u64 {
+    /// Numbers calls and questions apart from those of the machine's earlier disks, whose answers may still come.
+    pub(super) const fn joined_with(&mut self, disk: DiskId) {
+        // A disk's number is random. Two bits are left for what is counted from there.
+        self.origin = ((disk.0 >> 64) as u64 ^ disk.0 as u64) >> 2;
+        self.newest += self.origin;
+    }
+
+    pub(super) const fn number(&mut self) -> u64 {
         self.newest += 1;
         self.newest
     }
@@ -298,6 +308,7 @@ impl Gateway {
         let transact = |client, sequence, steps: Vec<Step>| {
             let shard = shard_of(steps.first().map_or(&[], |step| step.key()), self.shards);
             let ask = Ask::Transact {
+                origin: self.origin,
                 call: number,
                 client,
                 sequence,
@@ -414,7 +425,7 @@ impl Gateway {
             Reply::Found { .. } | Reply::Committed { .. } => true,
             // It is in the log.
             Reply::Refused { .. } => matches!(pending.task, Task::Transact { .. }),
-            Reply::Conflict {} => false,
+            Reply::Conflict {} | Reply::Members { .. } => false,
         };
         // A later question is under way, and may succeed.
         if !is_final && !is_newest {
@@ -452,9 +463,7 @@ impl Gateway {
                 read.way = Way::Locks;
                 self.pause(now, number);
             }
-            (Reply::Conflict {} | Reply::Found { .. } | Reply::Refused { .. }, _) => {
-                self.pause(now, number);
-            }
+            _ => self.pause(now, number),
         }
     }
 

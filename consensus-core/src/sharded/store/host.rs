@@ -12,9 +12,11 @@ use crate::{
     bank::accounts::{Resource as _, Votes},
     contract::atomic_commit::{self, AbortReason, Event, Kept, Outcome, Transaction},
     kv,
+    service::Group,
     sharded::Request,
+    sorted::SortedMap,
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 
 /// Calls of one machine that a shard remembers, to recognise questions that were overtaken.
@@ -86,10 +88,14 @@ struct Begun {
 ///
 /// For a call without a session that is the machine, which asks again until it has an answer: each question would be
 /// carried out otherwise. Sessions draw their numbers at random, and none has these.
-fn caller(machine: NodeId, call: u64, asked: (ClientId, Sequence)) -> (ClientId, Sequence) {
+fn caller(
+    (machine, origin): (NodeId, u64),
+    call: u64,
+    asked: (ClientId, Sequence),
+) -> (ClientId, Sequence) {
     match asked {
         (ClientId(0), Sequence(place @ 1..)) => {
-            let client = u128::from(machine.0) << 64 | u128::from(place);
+            let client = u128::from(origin) << 80 | u128::from(machine.0) << 64 | u128::from(place);
             (ClientId(!client), Sequence(call))
         }
         other => other,
@@ -106,11 +112,14 @@ pub(super) struct Hosted {
     /// None once everything is restored. Until then, transactions wait here.
     waiting: Option<Vec<(Asker, Ask)>>,
     reads: BTreeMap<Token, Read>,
+    /// The shard's members, and the questions for them.
+    pub(super) members: Option<Group>,
+    surveys: SortedMap<Token, Asker>,
     begun: BTreeMap<Token, Begun>,
     /// The tokens of those, by transaction and by the client that waits.
     names: BTreeMap<Transaction, Token>,
     clients: BTreeMap<ClientId, Token>,
-    calls: BTreeMap<NodeId, Calls>,
+    calls: SortedMap<(NodeId, u64), Calls>,
     tokens: u64,
     retakes: bool,
 }
@@ -132,10 +141,12 @@ impl Hosted {
             read_bytes_max: limits.read_bytes_max,
             waiting: Some(Vec::new()),
             reads: BTreeMap::new(),
+            members: None,
+            surveys: SortedMap::new(),
             begun: BTreeMap::new(),
             names: BTreeMap::new(),
             clients: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            calls: SortedMap::new(),
             tokens: 0,
             retakes: true,
         };
@@ -183,6 +194,16 @@ impl Hosted {
             Ok(Ask::Seen { transaction, keys }) => {
                 self.look_up(asker, keys, Some(transaction), requests);
             }
+            Ok(Ask::Members {}) => self.survey(asker, requests),
+            Ok(Ask::Change { since, change }) => {
+                let (shard, change) = (self.shard, Box::new(change));
+                requests.push(Request::ChangeMembers {
+                    shard,
+                    since,
+                    change,
+                });
+                self.survey(asker, requests);
+            }
             Ok(ask) => match &mut self.waiting {
                 Some(waiting) => waiting.push((asker, ask)),
                 None => self.coordinate(asker, ask, requests),
@@ -210,8 +231,16 @@ impl Hosted {
         self.request(atomic_commit::Request::ListInDoubt { token }, requests);
     }
 
+    /// Waits for the same proof as a read: a deposed leader would show members that have been changed since.
+    fn survey(&mut self, asker: Asker, requests: &mut Vec<Request>) {
+        let token = self.token();
+        self.surveys.insert(token, asker);
+        self.request(atomic_commit::Request::ListInDoubt { token }, requests);
+    }
+
     fn coordinate(&mut self, asker: Asker, ask: Ask, requests: &mut Vec<Request>) {
         let Ask::Transact {
+            origin,
             call,
             client,
             sequence,
@@ -221,11 +250,11 @@ impl Hosted {
         else {
             return;
         };
-        let calls = self.calls.entry(asker.machine).or_default();
+        let calls = self.calls.entry((asker.machine, origin)).or_default();
         if !calls.admit(call, asker.id) {
             return;
         }
-        let (client, sequence) = caller(asker.machine, call, (client, sequence));
+        let (client, sequence) = caller((asker.machine, origin), call, (client, sequence));
         let named = client != ClientId(0);
         let begun = self.clients.get(&client);
         if let Some(begun) = begun.and_then(|token| self.begun.get_mut(token)) {
@@ -438,6 +467,26 @@ impl Hosted {
             let reply = items.map_or(Reply::Conflict {}, found);
             return self.reply(read.asker, &reply, requests);
         }
+        if let Some(asker) = self.surveys.remove(&token) {
+            if let Some(Group {
+                index,
+                members,
+                is_settled: true,
+            }) = self.members.clone()
+            {
+                let shard = self.shard;
+                self.reply(
+                    asker,
+                    &Reply::Members {
+                        shard,
+                        index,
+                        members,
+                    },
+                    requests,
+                );
+            }
+            return;
+        }
         for (asker, ask) in self.waiting.take().into_iter().flatten() {
             self.coordinate(asker, ask, requests);
         }
@@ -493,6 +542,7 @@ mod tests {
     ) -> Vec<Request> {
         let steps = alloc::vec![Step::Delete { key: "key".into() }];
         let ask = Ask::Transact {
+            origin: 0,
             call,
             client,
             sequence: Sequence(1),
@@ -516,6 +566,26 @@ mod tests {
         };
         hosted.event(in_doubt, &mut requests);
         hosted
+    }
+
+    /// Its counter of starts has begun anew, and its numbers with it.
+    #[test]
+    fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
+        let mut hosted = hosted();
+        let mut ask = |origin| {
+            let ask = Ask::Transact {
+                origin,
+                call: 1,
+                client: ClientId(0),
+                sequence: Sequence(1),
+                age: 0,
+                steps: alloc::vec![Step::Delete { key: "key".into() }],
+            };
+            let (machine, mut requests) = (NodeId(1), Vec::new());
+            hosted.asked(Asker { machine, id: 2 }, kv::encode(&ask), &mut requests);
+            matches!(requests[..], [Request::Node { .. }])
+        };
+        assert_eq!([ask(0), ask(0), ask(77)], [true, false, true]);
     }
 
     /// The machine asks again when the answer takes long.

@@ -6,6 +6,7 @@
 mod ask;
 mod gateway;
 mod host;
+mod members;
 mod resource;
 mod service;
 

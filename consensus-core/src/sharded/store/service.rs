@@ -3,14 +3,15 @@
 use super::{
     gateway::{Gateway, Out},
     host::{Asker, Hosted},
+    members::Manager,
 };
 use crate::{
-    Boot, NodeId, Protocol, Time,
+    Boot, DiskId, NodeId, Protocol, Time,
     apps::locks::LockPolicy,
     service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service},
-    sharded::{Event, Request},
+    sharded::{Event, Request, placement::Placement},
 };
-use alloc::collections::BTreeMap;
+use alloc::{boxed::Box, collections::BTreeMap};
 use core::time::Duration;
 
 /// What an answer needs beside the value that it returns, at most.
@@ -58,6 +59,8 @@ pub struct StoreService {
     limits: Limits,
     gateway: Gateway,
     hosted: BTreeMap<NodeId, Hosted>,
+    /// None where the machines of the shards are not known.
+    manager: Option<Manager>,
     /// The operator's request to hand over what is hosted here.
     handing_over: Option<CallId>,
     #[cfg(feature = "faults")]
@@ -65,7 +68,7 @@ pub struct StoreService {
 }
 
 impl StoreService {
-    /// The service of one run of a machine.
+    /// The service of one run of a machine. It changes no members: that of [`Algorithm::service`](crate::Algorithm::service) does.
     #[must_use]
     pub const fn new(shards: u16, limits: Limits, boot: Boot) -> Self {
         Self {
@@ -73,10 +76,20 @@ impl StoreService {
             limits,
             gateway: Gateway::new(shards, limits, boot),
             hosted: BTreeMap::new(),
+            manager: None,
             handing_over: None,
             #[cfg(feature = "faults")]
             fault: None,
         }
+    }
+
+    pub(in crate::sharded) fn managing(
+        mut self,
+        placement: Option<Placement>,
+        node: NodeId,
+    ) -> Self {
+        self.manager = placement.map(|placement| Manager::new(placement, node));
+        self
     }
 
     /// Plants a bug.
@@ -97,6 +110,10 @@ fn split<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> Out<'_> {
 }
 
 impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService {
+    fn joined_with(&mut self, disk: DiskId) {
+        self.gateway.joined_with(disk);
+    }
+
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
         self.gateway.call(now, call, &mut split(out));
     }
@@ -107,13 +124,22 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 self.hosted.remove(&shard);
                 if let Some(run) = run {
                     let requests = &mut out.requests;
-                    let hosted = Hosted::new(shard, self.shards, run, &self.limits, requests);
+                    let mut hosted = Hosted::new(shard, self.shards, run, &self.limits, requests);
+                    hosted.members = self.manager.as_ref().and_then(|it| it.of(shard).cloned());
                     #[cfg(feature = "faults")]
                     let hosted = hosted.with_fault(self.fault);
                     self.hosted.insert(shard, hosted);
                 }
             }
             Event::Begun { shard } => self.gateway.begun(now, shard, &mut split(out)),
+            Event::Members { shard, group } => {
+                if let Some(hosted) = self.hosted.get_mut(&shard) {
+                    hosted.members = Some((*group).clone());
+                }
+                if let Some(manager) = &mut self.manager {
+                    out.group = manager.learn(shard, *group).map(Box::new);
+                }
+            }
             Event::Node { shard, run, event } => {
                 let hosted = self.hosted.get_mut(&shard);
                 if let Some(hosted) = hosted.filter(|hosted| hosted.run == run) {
@@ -132,6 +158,9 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 }
             }
             Event::Answered { id, body } => {
+                if let (Some(manager), Some(body)) = (&mut self.manager, &body) {
+                    manager.answered(now, id, body, &mut split(out));
+                }
                 self.gateway.answered(now, id, body, &mut split(out));
             }
             Event::HandedOver { leader } => {
@@ -144,9 +173,9 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         }
     }
 
-    /// Hands over all shards that this machine leads, as it should before it stops. Each shard has its own leader, and its
-    /// replicas are fixed: there is nothing else to manage.
-    fn manage(&mut self, _: Time, id: CallId, what: Manage, out: &mut Outbox<P>) {
+    /// Hands over all shards that this machine leads, as it should before it stops: each shard has its own leader, so none can be
+    /// named. Makes one change of a founder in all of its shards.
+    fn manage(&mut self, now: Time, id: CallId, what: Manage, out: &mut Outbox<P>) {
         let refusal = match what {
             Manage::Transfer(None) if self.hosted.is_empty() => Refusal::NotLeader(None),
             Manage::Transfer(None) if self.handing_over.is_some() => Refusal::ChangePending,
@@ -154,21 +183,34 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 self.handing_over = Some(id);
                 return out.requests.push(Request::HandOver);
             }
-            Manage::Transfer(Some(_)) | Manage::Change(_) => Refusal::Unmanaged,
+            Manage::Transfer(Some(_)) => Refusal::Unmanaged,
+            Manage::Change(changes) => match &mut self.manager {
+                Some(manager) => {
+                    return manager.change(now, (id, changes), &mut self.gateway, &mut split(out));
+                }
+                None => Refusal::Unmanaged,
+            },
         };
         out.answer(id, Answer::Refused(refusal));
     }
 
     fn next_wake(&self) -> Option<Time> {
-        self.gateway.next()
+        let changing = self.manager.as_ref().and_then(Manager::next);
+        self.gateway.next().into_iter().chain(changing).min()
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
         self.gateway.wake(now, &mut split(out));
+        if let Some(manager) = &mut self.manager {
+            manager.wake(now, &mut self.gateway, &mut split(out));
+        }
     }
 
     fn abandon(&mut self, _: Time, id: CallId, _: &mut Outbox<P>) {
         self.gateway.abandon(id);
+        if let Some(manager) = &mut self.manager {
+            manager.abandon(id);
+        }
         self.handing_over.take_if(|asked| *asked == id);
     }
 }

@@ -28,6 +28,17 @@ pub(super) struct Host {
     boots: Vec<Boot>,
 }
 
+impl Host {
+    /// The next incarnation of a node is new to all, whatever its number.
+    pub(super) fn forget(&mut self, place: usize) {
+        self.boots[place] = Boot(0);
+        let signs = self.signs.iter_mut().skip(place);
+        signs
+            .step_by(self.boots.len())
+            .for_each(|sign| sign.boot = Boot(0));
+    }
+}
+
 impl<A: Algorithm> World<A> {
     /// From now on, hosts keep the promises of [`Protocol::may_rest`](crate::Protocol::may_rest), and `prepare` is
     /// called with the protocol of every node before it starts. Signs of life are no messages of the protocol, and

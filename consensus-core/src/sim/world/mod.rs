@@ -128,6 +128,8 @@ pub(crate) struct Flight<M> {
     pub(crate) to: u16,
     /// The world's time at which it left.
     pub(crate) sent: u64,
+    /// One of the two nodes has got another disk since.
+    pub(crate) is_void: bool,
     pub(crate) message: M,
 }
 

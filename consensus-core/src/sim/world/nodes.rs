@@ -2,17 +2,17 @@
 
 use super::{Due, World};
 use crate::{
-    Algorithm, Boot, Input, Invariants, Time, Violation,
+    Algorithm, Boot, DiskId, Index, Input, Invariants, Members, Time, Violation,
     fault::FaultKind,
     service::{Answer, Call, CallId, Group, Manage},
     sim::{
-        disk::Keep,
+        disk::{Disk, Keep},
         may_crash::survives,
         process::{Clock, Process, Serving},
         trace::{TraceEvent, What},
     },
 };
-use alloc::format;
+use alloc::{format, string::ToString as _};
 use core::hash::Hasher;
 
 impl<A: Algorithm> World<A> {
@@ -58,6 +58,9 @@ impl<A: Algorithm> World<A> {
             None => Serving::Usual(A::service(&self.options, &self.members, node.id, node.boot)),
         };
         let mut process = Process::new(protocol, service, node.disk.last());
+        if let Some((disk, _)) = node.readmitted {
+            process.service().0.joined_with(disk);
+        }
         process.inbox.push(Input::Start);
         node.process = Some(process);
         let (boot, records) = (node.boot, node.disk.retained());
@@ -180,13 +183,47 @@ impl<A: Algorithm> World<A> {
         process.outbox.group.as_deref()
     }
 
-    /// Ends a node for good.
+    /// Ends a node, for good unless it gets [another disk](Self::replace_disk).
     pub(crate) fn destroy(&mut self, place: usize) {
         self.crash(place, None);
         self.nodes[place].disk.damage = Some(FaultKind::Wipe);
-        self.note(Some(place), || {
-            What::Note("it was removed: its disk is destroyed".into())
-        });
+        self.note(Some(place), || What::Note("its disk is destroyed".into()));
+    }
+
+    /// Starts a founder with the empty `disk`, under which its group has readmitted it by `entry`.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start), and when the algorithm has no configuration for such a node.
+    pub(crate) fn replace_disk(
+        &mut self,
+        place: usize,
+        disk: DiskId,
+        entry: Index,
+    ) -> Result<(), Violation> {
+        let node = &mut self.nodes[place];
+        let others = Members::new(self.members.others(node.id)).map_err(|e| e.to_string());
+        let config = others.and_then(|others| A::config(&self.options, &others, node.id));
+        self.config[place] = config.map_err(|detail| Violation {
+            property: "recovery",
+            detail,
+        })?;
+        // Faults of the machine go on.
+        let lost = core::mem::replace(&mut node.disk, Disk::new());
+        (node.disk.full, node.disk.slower) = (lost.full, lost.slower);
+        // The counter of starts was on the disk.
+        (node.boot, node.readmitted) = (Boot(0), Some((disk, entry)));
+        self.invariants.disk_replaced(node.id);
+        if let Some(host) = &mut self.host {
+            host.forget(place);
+        }
+        // Its messages have ended with its connections.
+        let flights = self.flights.iter_mut().flatten();
+        let of_node = |end: u16| usize::from(end) == place;
+        for flight in flights.filter(|flight| of_node(flight.from) || of_node(flight.to)) {
+            flight.is_void = true;
+        }
+        self.note(Some(place), || What::Note("it has a new disk".into()));
+        self.start(place).map(drop)
     }
 
     /// A client no longer waits.

@@ -10,7 +10,7 @@ mod slow_link;
 
 use cluster::{Cluster, DELAY, add, keys};
 use consensus_core::{
-    NodeId,
+    NodeId, Protocol as _,
     fault::FaultKind,
     sharded::{
         Options, Sharded,
@@ -68,6 +68,18 @@ fn every_seed_is_strictly_serializable() {
     for kind in expected.into_iter().filter(|_| seeds().count() >= 100) {
         assert!(sum.faults.contains_key(&kind), "{kind} never struck");
     }
+}
+
+/// One machine after another loses its disk, and comes back with an empty one.
+#[test]
+fn machines_may_be_readmitted_under_faults() {
+    let rests = |machine: &mut Shards| machine.may_rest(1);
+    let workload = || Some(Box::new(ListAppend::default()) as Box<dyn sim::Workload>);
+    // Each takes as long as several others.
+    let seeds = Some(seeds())
+        .filter(|named| *named != SEEDS)
+        .unwrap_or(0..20);
+    sim::hold_readmitted::<Shards>(seeds, &|_, _| {}, rests, workload);
 }
 
 /// A transfer over three shards, during which one machine dies for ever: after `steps` steps, with everything

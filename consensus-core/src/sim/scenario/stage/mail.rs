@@ -202,6 +202,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let message = A::Message::decode(bytes.into()).map_err(|e| e.to_string())?;
         let (from, to) = (self.place(from)? as u16, self.place(to)? as u16);
         let flight = Flight {
+            is_void: false,
             id: u64::MAX,
             from,
             to,

@@ -1,0 +1,71 @@
+//! Which machines have a replica of which shard. Fixed when the cluster is founded.
+
+use crate::{Members, NodeId, sorted::SortedMap};
+use alloc::{
+    format,
+    string::{String, ToString as _},
+};
+
+#[derive(Clone, Debug)]
+pub(super) struct Placement {
+    pub(super) machines: Members,
+    pub(super) shards: Members,
+    replicas: SortedMap<NodeId, Members>,
+}
+
+impl Placement {
+    /// As the machine `node` sees it. One that was readmitted is not among its own `members`, and has its place all the same.
+    ///
+    /// # Errors
+    /// A message for the operator when the numbers do not fit.
+    pub(super) fn new(
+        (shards, replicas): (u16, Option<usize>),
+        members: &Members,
+        node: NodeId,
+    ) -> Result<Self, String> {
+        let machines = Members::new(members.others(node).chain([node]));
+        let machines = machines.map_err(|e| e.to_string())?;
+        let all = machines.count();
+        let count = replicas.unwrap_or(all);
+        if count == 0 || count > all {
+            return Err(format!("replicas = {count}: there are {all} machines"));
+        }
+        let shards = Members::new((1..=shards).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
+        let mut replicas = SortedMap::new();
+        for shard in shards.iter() {
+            let first = usize::from(shard.0 - 1) % all;
+            let group = machines.iter().chain(machines.iter());
+            let group = Members::new(group.skip(first).take(count));
+            replicas.insert(shard, group.map_err(|e| e.to_string())?);
+        }
+        Ok(Self {
+            machines,
+            shards,
+            replicas,
+        })
+    }
+
+    /// Every shard, and the machines with a replica of it.
+    pub(super) fn groups(&self) -> impl Iterator<Item = (NodeId, &Members)> {
+        self.replicas.iter().map(|(shard, group)| (*shard, group))
+    }
+
+    /// The machines with a replica of `shard`.
+    pub(super) fn machines_of(&self, shard: NodeId) -> impl Iterator<Item = NodeId> {
+        self.replicas
+            .get(&shard)
+            .into_iter()
+            .flat_map(Members::iter)
+    }
+
+    /// The shards with a replica on `machine`.
+    pub(super) fn shards_of(&self, machine: NodeId) -> impl Iterator<Item = NodeId> {
+        let groups = self.groups();
+        groups.filter_map(move |(shard, group)| group.contains(machine).then_some(shard))
+    }
+
+    pub(super) fn has_replica(&self, machine: NodeId, shard: NodeId) -> bool {
+        let group = self.replicas.get(&shard);
+        group.is_some_and(|group| group.contains(machine))
+    }
+}

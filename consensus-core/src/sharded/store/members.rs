@@ -1,0 +1,264 @@
+//! The members of all shards as one group: an operator changes them together, and the transport knows a machine by one disk.
+//!
+//! The machine that is asked carries a change out. It first learns the members of every shard concerned, so that one that makes
+//! no sense is refused before any has made it. Then it asks each shard to change *those* members: a question that comes late
+//! finds others, and does nothing. Shards that show the change already are left alone, so a request can be repeated.
+
+use super::{
+    ask::{Ask, Reply},
+    gateway::{AGAIN, Gateway, Out},
+};
+use crate::{
+    DiskId, Index, NodeId, Time, Wire as _,
+    contract::replicated_log::{Member, MemberChange},
+    kv::encode,
+    service::{Answer, CallId, Group, Manage, Refusal},
+    sharded::{Request, placement::Placement},
+    sorted::SortedMap,
+};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// Stands for a machine's disk while shards name two. One of them is lost, and this machine cannot tell which before it has
+/// caught up.
+const NO_DISK: DiskId = DiskId(u128::MAX);
+
+/// How far one shard has come with a change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Unseen,
+    /// The members in this entry lack it.
+    Due(Index),
+    /// The members in this entry show it.
+    Done(Index),
+}
+
+#[derive(Debug)]
+struct Changing {
+    id: CallId,
+    change: MemberChange,
+    shards: SortedMap<NodeId, Stage>,
+    /// Answers to earlier questions may show members of long ago.
+    first_question: u64,
+    /// When shards are asked again.
+    next: Time,
+}
+
+#[derive(Debug)]
+pub(super) struct Manager {
+    placement: Placement,
+    /// This machine.
+    node: NodeId,
+    /// Of the shards with a replica here.
+    known: SortedMap<NodeId, Group>,
+    changing: Option<Changing>,
+}
+
+impl Manager {
+    pub(super) const fn new(placement: Placement, node: NodeId) -> Self {
+        Self {
+            placement,
+            node,
+            known: SortedMap::new(),
+            changing: None,
+        }
+    }
+
+    pub(super) fn of(&self, shard: NodeId) -> Option<&Group> {
+        self.known.get(&shard)
+    }
+
+    /// Takes the members of a shard here. Once each has told its own, returns those of all, whose index is the sum of theirs. They are settled when the
+    /// shards agree, and a machine votes when it does in each.
+    pub(super) fn learn(&mut self, shard: NodeId, group: Group) -> Option<Group> {
+        self.known.insert(shard, group);
+        if self.known.len() < self.placement.shards_of(self.node).count() {
+            return None;
+        }
+        let mut all = Group {
+            index: Index(self.known.values().map(|group| group.index.0).sum()),
+            is_settled: self.known.values().all(|group| group.is_settled),
+            ..Group::default()
+        };
+        for node in self.placement.machines.iter() {
+            let shards = self.placement.shards_of(node);
+            let groups = shards.filter_map(|shard| self.of(shard));
+            let seen: Vec<_> = groups
+                .map(|it| (it.member(node), it.is_voter(node)))
+                .collect();
+            all.is_settled &= seen.iter().all(|one| *one == seen[0]);
+            let list = match seen.iter().all(|(_, votes)| *votes) {
+                true => &mut all.members.voters,
+                false => &mut all.members.learners,
+            };
+            let named: Vec<_> = seen.iter().map(|(member, _)| *member).collect();
+            list.extend(united(node, &named));
+        }
+        Some(all)
+    }
+
+    /// Begins a change of one machine. It goes on until it is answered, or [abandoned](Self::abandon).
+    pub(super) fn change(
+        &mut self,
+        now: Time,
+        (id, changes): (CallId, Vec<MemberChange>),
+        gateway: &mut Gateway,
+        out: &mut Out<'_>,
+    ) {
+        let change = <[_; 1]>::try_from(changes).ok().map(|[change]| change);
+        let change = change.filter(|change| self.placement.machines.contains(machine(change)));
+        let Some(change) = change else {
+            return out.answers.push((id, Answer::Refused(Refusal::Impossible)));
+        };
+        if self.changing.is_some() {
+            return out
+                .answers
+                .push((id, Answer::Refused(Refusal::ChangePending)));
+        }
+        let shards = self.placement.shards_of(machine(&change));
+        self.changing = Some(Changing {
+            id,
+            shards: shards.map(|shard| (shard, Stage::Unseen)).collect(),
+            change,
+            first_question: gateway.number(),
+            next: now,
+        });
+        self.wake(now, gateway, out);
+    }
+
+    pub(super) fn next(&self) -> Option<Time> {
+        self.changing.as_ref().map(|changing| changing.next)
+    }
+
+    /// Asks the shards that are not done, if it is time. Answers the operator when there are none.
+    pub(super) fn wake(&mut self, now: Time, gateway: &mut Gateway, out: &mut Out<'_>) {
+        let Some(changing) = self.changing.as_mut().filter(|it| it.next <= now) else {
+            return;
+        };
+        if let Some(index) = changing.done() {
+            return self.end(Answer::Done(Manage::changed_by(index)), out);
+        }
+        changing.next = now + AGAIN;
+        let has_seen_all = changing.has_seen_all();
+        for (shard, stage) in changing.shards.iter() {
+            let ask = match *stage {
+                Stage::Unseen => Ask::Members {},
+                Stage::Due(since) if has_seen_all => Ask::Change {
+                    since,
+                    change: changing.change.clone(),
+                },
+                Stage::Due(_) | Stage::Done(_) => continue,
+            };
+            out.requests.push(Request::Ask {
+                shard: *shard,
+                id: gateway.number(),
+                body: encode(&ask),
+            });
+        }
+    }
+
+    /// Takes the answer to any question of this machine.
+    pub(super) fn answered(&mut self, now: Time, id: u64, body: &Bytes, out: &mut Out<'_>) {
+        let Some(changing) = self.changing.as_mut().filter(|it| id > it.first_question) else {
+            return;
+        };
+        let Ok(Reply::Members {
+            shard,
+            index,
+            members,
+        }) = Reply::decode(body.clone())
+        else {
+            return;
+        };
+        let Some(stage) = changing.shards.get_mut(&shard) else {
+            return;
+        };
+        let group = Group {
+            index,
+            members,
+            is_settled: true,
+        };
+        *stage = match *stage {
+            Stage::Done(_) => return,
+            Stage::Due(since) if index <= since => return,
+            _ if group.shows(&changing.change) => Stage::Done(index),
+            // Another change has come between, and the operator may not want this one any more.
+            Stage::Due(_) => return self.end(Answer::Unknown, out),
+            Stage::Unseen => {
+                let change = core::slice::from_ref(&changing.change);
+                if group.members.changed(change, |_| true).is_err() {
+                    return self.end(Answer::Refused(Refusal::Impossible), out);
+                }
+                Stage::Due(index)
+            }
+        };
+        if changing.has_seen_all() {
+            changing.next = now;
+        }
+    }
+
+    fn end(&mut self, answer: Answer, out: &mut Out<'_>) {
+        let ended = self.changing.take();
+        out.answers.extend(ended.map(|ended| (ended.id, answer)));
+    }
+
+    /// The operator no longer waits. Some shards may have made the change.
+    pub(super) fn abandon(&mut self, id: CallId) {
+        self.changing.take_if(|changing| changing.id == id);
+    }
+}
+
+impl Changing {
+    fn has_seen_all(&self) -> bool {
+        self.shards.values().all(|stage| *stage != Stage::Unseen)
+    }
+
+    /// The sum of the entries that hold the change, once all shards have one.
+    fn done(&self) -> Option<Index> {
+        let entries = self.shards.values().map(|stage| match stage {
+            Stage::Done(index) => Some(index.0),
+            Stage::Unseen | Stage::Due(_) => None,
+        });
+        entries.sum::<Option<u64>>().map(Index)
+    }
+}
+
+/// A machine as the shards here have `named` it. None when all have removed it.
+///
+/// It has a disk only when all name that: the transport takes a blank disk by that name, and none of them may count it for the old one.
+fn united(node: NodeId, named: &[Option<&Member>]) -> Option<Member> {
+    let members = || named.iter().flatten();
+    if !named.is_empty() && members().next().is_none() {
+        return None;
+    }
+    // Founders have neither disk nor address in a log.
+    let disks = || {
+        members()
+            .map(|it| it.disk)
+            .filter(|disk| *disk != DiskId::default())
+    };
+    let disk = match disks().next() {
+        Some(disk) if disks().any(|other| other != disk) => NO_DISK,
+        Some(disk) if disks().count() == named.len() => disk,
+        _ => DiskId::default(),
+    };
+    let context = members().map(|it| &it.context).find(|it| !it.is_empty());
+    Some(Member {
+        node,
+        disk,
+        context: context.cloned().unwrap_or_default(),
+    })
+}
+
+const fn machine(change: &MemberChange) -> NodeId {
+    match change {
+        MemberChange::AddLearner(Member { node, .. })
+        | MemberChange::Promote(node)
+        | MemberChange::Demote(node)
+        | MemberChange::Remove(node)
+        | MemberChange::SetContext(node, _) => *node,
+    }
+}
+
+#[cfg(test)]
+mod tests;
