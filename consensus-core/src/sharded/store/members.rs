@@ -49,6 +49,8 @@ pub(super) struct Manager {
     placement: Placement,
     /// This machine.
     node: NodeId,
+    /// The disk with which it was readmitted, if it was.
+    pub(super) readmitted: Option<DiskId>,
     /// Of the shards with a replica here.
     known: SortedMap<NodeId, Group>,
     changing: Option<Changing>,
@@ -59,6 +61,7 @@ impl Manager {
         Self {
             placement,
             node,
+            readmitted: None,
             known: SortedMap::new(),
             changing: None,
         }
@@ -93,6 +96,17 @@ impl Manager {
             };
             let named: Vec<_> = seen.iter().map(|(member, _)| *member).collect();
             list.extend(united(node, &named));
+        }
+        let own = all.member(self.node).map(|member| member.disk);
+        if self.readmitted.is_some() && own != self.readmitted {
+            // It is catching up, by way of members of long ago: they may name a disk that its leader has lost since.
+            let members = all
+                .members
+                .voters
+                .iter_mut()
+                .chain(&mut all.members.learners);
+            let others = members.filter(|member| member.node != self.node);
+            others.for_each(|member| member.disk = DiskId::default());
         }
         Some(all)
     }

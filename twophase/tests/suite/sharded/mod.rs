@@ -80,6 +80,8 @@ fn machines_may_be_readmitted_under_faults() {
         .filter(|named| *named != SEEDS)
         .unwrap_or(0..20);
     sim::hold_readmitted::<Shards>(seeds, &|_, _| {}, rests, workload);
+    // A machine restored a snapshot that named an earlier disk of its leader, and refused that from then on.
+    sim::hold_readmitted::<Shards>(250..251, &|_, _| {}, rests, workload);
 }
 
 /// A transfer over three shards, during which one machine dies for ever: after `steps` steps, with everything
