@@ -65,16 +65,19 @@ impl Endpoint {
     /// # Errors
     /// When the address cannot be bound, or the certificate names another node or cluster.
     pub fn bind(config: EndpointConfig) -> Result<Self, NetError> {
-        Self::bind_as(config, Joins::Founds, false)
+        Self::bind_as(config, Joins::Founds, false).map(Self::listen)
     }
 
-    /// The same for many groups, each of which judges by itself from which replicas it takes messages.
+    /// The same for many groups, each of which judges by itself from which replicas it takes messages. It has yet to
+    /// [`listen`](Self::listen).
     pub(crate) fn bind_host(config: EndpointConfig) -> Result<Self, NetError> {
         Self::bind_with(config, (Joins::Founds, false), true)
     }
 
     /// The same, for a node that may have been added to the group rather than having founded it. Without `has_one_log` it
     /// does not tell others by which entry: of shards, one number cannot say which of two disks is the later one.
+    ///
+    /// It accepts no connection before [`listen`](Self::listen), so that the founders' disks can be named first.
     pub(crate) fn bind_as(
         config: EndpointConfig,
         joins: Joins,
@@ -153,12 +156,15 @@ impl Endpoint {
         });
         let endpoint = Self { shared };
         endpoint.set_members(config.members);
-        endpoint
-            .shared
-            .spawn(accept::run(Arc::clone(&endpoint.shared)));
         let ends = endpoint.shared.not_after.subscribe();
         endpoint.shared.spawn(expiry::watch(ends, "this node"));
         Ok(endpoint)
+    }
+
+    /// Accepts connections from now on.
+    pub(crate) fn listen(self) -> Self {
+        self.shared.spawn(accept::run(Arc::clone(&self.shared)));
+        self
     }
 
     /// The address bound.
@@ -221,9 +227,15 @@ impl Endpoint {
 
     /// Sets the disks with which nodes founded the group. No other disk is accepted for these nodes, unless this is a host.
     pub(crate) fn founded_with(&self, disks: &BTreeMap<NodeId, DiskId>) {
-        for (node, disk) in disks {
-            if *node != self.shared.hello.node {
-                self.shared.enter(*node).founded_with(*disk);
+        self.shared.founded_with(disks);
+    }
+
+    /// The same for a task of the endpoint, which must not keep it open.
+    pub(crate) fn founded_later(&self) -> impl Fn(&BTreeMap<NodeId, DiskId>) + Send + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move |disks| {
+            if let Some(shared) = shared.upgrade() {
+                shared.founded_with(disks);
             }
         }
     }

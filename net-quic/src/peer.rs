@@ -108,7 +108,10 @@ impl ConnectedPeer {
                     NotTaken::UnknownJoined
                 });
             }
-            Disks::OfMember => is_same_disk || (is_free && (is_learner || !is_founder)),
+            Disks::OfMember => {
+                let is_later = is_learner || !is_founder || hello.readmitted > self.readmitted;
+                is_same_disk || (is_free && is_later)
+            }
             Disks::Any => true,
             Disks::OfGroups => {
                 let before = self.disk.map(|disk| self.is_known(disk));

@@ -161,6 +161,14 @@ impl Shared {
         }
     }
 
+    pub(crate) fn founded_with(self: &Arc<Self>, disks: &BTreeMap<NodeId, DiskId>) {
+        for (node, disk) in disks {
+            if *node != self.hello.node {
+                self.enter(*node).founded_with(*disk);
+            }
+        }
+    }
+
     /// With which disks other nodes may connect.
     pub(crate) const fn accepted_disks(&self) -> Disks {
         match (self.limits.other_disk, self.is_host) {

@@ -3,15 +3,15 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{TIMEOUT, group::Group, load::Load, until};
+use crate::support::{TIMEOUT, group::Group, load::Load, until, until_free};
 use consensus_core::{
-    NodeId,
+    DiskId, NodeId,
     runtime::{ManageError, Management},
     storage::{founding::Founding, wal::RealFileSystem},
 };
 use net_quic::{
-    Counter,
-    node::{Joins, LogProtocol},
+    Counter, LinkControl,
+    node::{Joins, LogProtocol, Settings},
 };
 use std::{fs, time::Duration};
 
@@ -20,12 +20,6 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
     load.goes_on(200).await;
-    let led = operator.transfer_leadership(Some(NodeId(1)), TIMEOUT).await;
-    // If it leads already, there is nothing to hand over.
-    assert!(
-        led == Ok(NodeId(1)) || group.leader() == Some(NodeId(1)),
-        "{led:?}"
-    );
 
     // Requests that are impossible or too early are refused with their reason.
     let unknown = operator.promote(NodeId(9), TIMEOUT).await;
@@ -33,7 +27,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let disk = group.format(4);
     let address = ([127, 0, 0, 1], 9).into();
     let nowhere = net_quic::member(NodeId(4), disk, address);
-    operator.add_learner(nowhere, TIMEOUT).await.unwrap();
+    group.add(nowhere).await;
     let early = operator
         .promote(NodeId(4), Duration::from_millis(100))
         .await;
@@ -44,18 +38,19 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
         ),
         "{early:?}"
     );
+    group.lead(1).await;
     let not_here = group.nodes[&2].handle().remove(NodeId(4), TIMEOUT).await;
     assert!(
         matches!(not_here, Err(ManageError::NotLeader(_))),
         "{not_here:?}"
     );
-    operator.remove(NodeId(4), TIMEOUT).await.unwrap();
+    group.remove(4).await;
 
     // A new node is started first, then added; it catches up, and votes.
     let address = group.join(4, Joins::New, None).await;
     let member = net_quic::member(NodeId(4), disk, address);
-    operator.add_learner(member, TIMEOUT).await.unwrap();
-    operator.promote(NodeId(4), TIMEOUT).await.unwrap();
+    group.add(member).await;
+    group.promote(4).await;
     // The answer comes from the leader; the new node learns of it one message later.
     until("it votes, and applies what the others do", || {
         let of = |id| {
@@ -73,8 +68,9 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     .await;
 
     // The leader removes itself: it steps down, and the others elect another.
-    let leader = group.leader().unwrap_or(NodeId(1));
-    operator.remove(leader, TIMEOUT).await.unwrap();
+    let leader = NodeId(1);
+    group.lead(leader.0).await;
+    group.remove(leader.0).await;
     until("another leads", || {
         group.leader().is_some_and(|now| now != leader)
     })
@@ -89,19 +85,15 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
         })
     })
     .await;
-    let successor = operator.transfer_leadership(Some(NodeId(4)), TIMEOUT).await;
-    assert!(
-        successor == Ok(NodeId(4)) || group.leader() == Some(NodeId(4)),
-        "{successor:?}"
-    );
+    group.lead(4).await;
     load.goes_on(50).await;
 
     // A leader that joined later can be removed like any other, and comes back like a new node.
-    operator.remove(NodeId(4), TIMEOUT).await.unwrap();
+    group.remove(4).await;
     load.goes_on(50).await;
     let member = net_quic::member(NodeId(4), disk, address);
-    operator.add_learner(member, TIMEOUT).await.unwrap();
-    operator.promote(NodeId(4), TIMEOUT).await.unwrap();
+    group.add(member).await;
+    group.promote(4).await;
 
     // Two of three are left, one of them the new node: its vote and its disk count.
     let other = *group.nodes.keys().find(|id| **id != 4).unwrap();
@@ -164,15 +156,16 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
         .filter(|_| names_disk)
         .unwrap_or_default();
     let member = net_quic::member(NodeId(2), disk, address);
-    let index = operator.readmit(member.clone(), TIMEOUT).await.unwrap();
+    let index = group.readmit(member.clone()).await;
     // Not a second time: it is a member now.
     let again = operator.add_learner(member, TIMEOUT).await;
     assert_eq!(again, Err(ManageError::Impossible));
     group.join(2, Joins::Again(index), Some(address)).await;
-    operator.promote(NodeId(2), TIMEOUT).await.unwrap();
+    group.promote(2).await;
 
     until("everybody knows the new disk", || {
         let known = group.nodes[&1].group();
+        let known = known.filter(|known| known.index > index);
         known.is_some_and(|known| known.member(NodeId(2)).is_some_and(|two| two.disk == disk))
     })
     .await;
@@ -200,12 +193,57 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
     a_lost_disk_is_replaced::<multipaxos::MultiPaxos>(multipaxos::Options::default(), true).await;
 }
 
+/// The first node had met the old disk since its own start. It refused the new one for good, unless the two had connected while
+/// that was a learner.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() {
+    let mut group = Group::<raft::Raft>::of_three("unmet", raft::Options::default()).await;
+    let (second, address) = (NodeId(2), group.founders[&NodeId(2)]);
+    until("the first node has kept the disk of the second", || {
+        let founding = Founding::read(&RealFileSystem, &group.folder.data(1)).unwrap();
+        founding.is_some_and(|founding| founding.disks.contains_key(&second))
+    })
+    .await;
+    group.lead(3).await;
+    group.stop(2).await;
+    fs::remove_dir_all(group.folder.data(2)).unwrap();
+    group.format(2);
+    let any_disk = net_quic::member(second, DiskId::default(), address);
+    let entry = group.readmit(any_disk).await;
+
+    let link = LinkControl::new(1);
+    link.command("cut 1").unwrap();
+    until_free(address).await;
+    let cut_off = |settings: &mut Settings<_>| {
+        (settings.joins, settings.link) = (Joins::Again(entry), Some(link.clone()));
+    };
+    group.start(2, cut_off).await;
+    // A busy machine may have made the first node the leader, which cannot reach the second.
+    let votes = |node: u16| {
+        let known = group.nodes[&node].group();
+        known.is_some_and(|known| known.is_settled && known.is_voter(second))
+    };
+    for _ in 0..30 {
+        if votes(3) {
+            break;
+        }
+        group.lead(3).await;
+        let _ = group.operator.promote(second, TIMEOUT / 30).await;
+    }
+    until("the first node knows that the second votes", || votes(1)).await;
+    link.command("heal").unwrap();
+    group.stop(3).await;
+    let load = Load::start(&group.clients);
+    load.goes_on(50).await;
+    load.end().await;
+}
+
 /// The first node was down while the group grew. It and the blank disk are a majority of the members that it knows: it was elected,
 /// and served without all that had been committed meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     let mut group = Group::<raft::Raft>::of_three("behind", raft::Options::default()).await;
-    let (operator, founders) = (group.operator.clone(), group.founders.clone());
+    let founders = group.founders.clone();
     until("the first node has kept the disk of the third", || {
         let founding = Founding::read(&RealFileSystem, &group.folder.data(1)).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&NodeId(3)))
@@ -216,7 +254,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     group.stop(3).await;
     fs::remove_dir_all(group.folder.data(3)).unwrap();
     let member = net_quic::member(NodeId(3), group.format(3), founders[&NodeId(3)]);
-    let entry = operator.readmit(member, TIMEOUT).await.unwrap();
+    let entry = group.readmit(member).await;
     let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
     for id in [2, 4, 5] {
         group.stop(id).await;
@@ -242,11 +280,8 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     for (id, address) in others {
         group.join(id, Joins::New, Some(address)).await;
     }
-    operator.promote(NodeId(3), TIMEOUT).await.unwrap();
-    operator
-        .transfer_leadership(Some(NodeId(3)), TIMEOUT)
-        .await
-        .unwrap();
+    group.promote(3).await;
+    group.lead(3).await;
     group
         .join(1, Joins::Founds, Some(founders[&NodeId(1)]))
         .await;
@@ -263,7 +298,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     let mut group = Group::<raft::Raft>::of_three("earlier", raft::Options::default()).await;
-    let (operator, fourth) = (group.operator.clone(), NodeId(4));
+    let fourth = NodeId(4);
     group.grow(4..=4).await;
     until("the first node knows the fourth", || {
         group.nodes[&1]
@@ -273,17 +308,14 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     .await;
     let address = group.nodes[&4].address();
     group.stop(1).await;
-    operator.remove(fourth, TIMEOUT).await.unwrap();
+    group.remove(4).await;
     group.stop(4).await;
     fs::remove_dir_all(group.folder.data(4)).unwrap();
     let member = net_quic::member(fourth, group.format(4), address);
-    let entry = operator.add_learner(member, TIMEOUT).await.unwrap();
+    let entry = group.readmit(member).await;
     group.join(4, Joins::Again(entry), Some(address)).await;
-    operator.promote(fourth, TIMEOUT).await.unwrap();
-    operator
-        .transfer_leadership(Some(fourth), TIMEOUT)
-        .await
-        .unwrap();
+    group.promote(4).await;
+    group.lead(4).await;
 
     let first = group.founders[&NodeId(1)];
     group.join(1, Joins::Founds, Some(first)).await;

@@ -179,7 +179,7 @@ async fn connected(endpoint: &Endpoint, disk: DiskId) {
 #[tokio::test]
 async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_better() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = Endpoint::bind_host(config(&authority)).unwrap();
+    let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
     let [first, second, third] = [77, 78, 79].map(|device: u128| DiskId(device << 64));
     endpoint.founded_with(&[(THREE, first)].into());
     let hello = |disk: DiskId| hostile::Hello {
@@ -209,7 +209,7 @@ async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_bet
 #[tokio::test]
 async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = Endpoint::bind_host(config(&authority)).unwrap();
+    let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
     let says_joined = async || {
         let (dialled, (_send, mut answer)) = dial(&endpoint, &authority, &hello).await;
@@ -235,7 +235,7 @@ async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
 async fn a_node_whose_handshake_is_under_way_is_told_too_that_the_first_group_has_added_this_host()
 {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = Endpoint::bind_host(config(&authority)).unwrap();
+    let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
     let dialled = dial_silently(&endpoint, &authority).await;
     // The host makes its hello now. If it is later, it says so there.

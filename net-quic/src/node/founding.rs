@@ -115,9 +115,13 @@ impl Kept {
 
     /// Tells `endpoint` the disks of other nodes.
     pub(super) fn name_to(&self, endpoint: &Endpoint) {
+        endpoint.founded_with(&self.known());
+    }
+
+    fn known(&self) -> BTreeMap<NodeId, DiskId> {
         let mut known = self.founding.disks.clone();
         known.retain(|_, disk| !is_unknown(disk));
-        endpoint.founded_with(&known);
+        known
     }
 
     /// What contradicts the start if the node has written anything.
@@ -212,10 +216,10 @@ impl Kept {
     }
 
     /// Makes `endpoint` accept for each founder only the disk that it had, and saves the disks that it
-    /// learns.
+    /// learns. These count at once, as they do after a restart.
     pub(super) fn guard(mut self, endpoint: &Endpoint) {
         self.name_to(endpoint);
-        let mut met = endpoint.disks_met();
+        let (mut met, name) = (endpoint.disks_met(), endpoint.founded_later());
         endpoint.spawn(async move {
             while met.changed().await.is_ok() {
                 let disks = met.borrow_and_update().clone();
@@ -226,6 +230,10 @@ impl Kept {
                 });
                 let Ok(kept) = kept.await else { return };
                 self = kept;
+                // A host's endpoint notes them by itself.
+                if !self.is_host {
+                    name(&self.known());
+                }
             }
         });
     }

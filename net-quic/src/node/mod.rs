@@ -264,6 +264,7 @@ async fn start_limited<A: Runnable>(
     if let Some(founding) = founding {
         founding.guard(&endpoint);
     }
+    let endpoint = endpoint.listen();
     endpoint.tell(addresses);
     let place = Place {
         node,

@@ -66,3 +66,16 @@ fn a_blank_disk_is_taken_for_a_learner_until_that_votes() {
     assert!(peer.place(Some(place(None, 0, false))));
     assert!(!connects(&mut peer, 3, None) && connects(&mut peer, 3, Some(30)));
 }
+
+/// The node was promoted before this one had reached it again. It was refused until this one restarted.
+#[test]
+fn a_readmitted_disk_is_taken_for_a_node_whose_first_one_is_not_kept() {
+    let mut peer = ConnectedPeer {
+        founding: None,
+        ..known(None, 0, false)
+    };
+    assert!(connects(&mut peer, FOUNDING, None));
+    assert!(!connects(&mut peer, 2, None), "it is blank");
+    assert!(connects(&mut peer, 2, Some(20)));
+    assert!(!connects(&mut peer, FOUNDING, None));
+}

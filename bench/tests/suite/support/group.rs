@@ -2,8 +2,8 @@
 
 use super::{ANYWHERE, CLUSTER, Folder, TIMEOUT, introduce, until_free};
 use consensus_core::{
-    DiskId, NodeId,
-    contract::replicated_log::LogRole,
+    DiskId, Index, NodeId,
+    contract::replicated_log::{LogRole, Member},
     runtime::{ManageError, Management},
 };
 use net_quic::{
@@ -11,6 +11,7 @@ use net_quic::{
     node::{self, Durability, Joins, LogProtocol, RunningNode, Settings},
 };
 use std::{collections::BTreeMap, net::SocketAddr};
+use tokio::time::timeout;
 
 /// A group, its clients, and the folder that all of it is in.
 pub(crate) struct Group<A: LogProtocol> {
@@ -94,19 +95,47 @@ impl<A: LogProtocol> Group<A> {
 
     /// Adds nodes, and promotes them to voters.
     pub(crate) async fn grow(&mut self, ids: impl Iterator<Item = u16>) {
-        let operator = self.operator.clone();
         for id in ids {
             let disk = self.format(id);
             let address = self.join(id, Joins::New, None).await;
-            let member = net_quic::member(NodeId(id), disk, address);
-            operator.add_learner(member, TIMEOUT).await.unwrap();
-            let mut promoted = operator.promote(NodeId(id), TIMEOUT).await;
-            if matches!(promoted, Err(ManageError::Unknown)) {
-                // Its leader was lost meanwhile. A second time changes nothing.
-                promoted = operator.promote(NodeId(id), TIMEOUT).await;
-            }
-            promoted.unwrap();
+            self.add(net_quic::member(NodeId(id), disk, address)).await;
+            self.promote(id).await;
         }
+    }
+
+    /// Adds a learner.
+    pub(crate) async fn add(&self, member: Member) {
+        made(async || self.operator.add_learner(member.clone(), TIMEOUT).await).await;
+    }
+
+    pub(crate) async fn promote(&self, id: u16) {
+        made(async || self.operator.promote(NodeId(id), TIMEOUT).await).await;
+    }
+
+    pub(crate) async fn remove(&self, id: u16) {
+        made(async || self.operator.remove(NodeId(id), TIMEOUT).await).await;
+    }
+
+    /// Returns the entry that has added it again.
+    pub(crate) async fn readmit(&self, member: Member) -> Index {
+        let entry = made(async || self.operator.readmit(member.clone(), TIMEOUT).await);
+        entry.await.unwrap()
+    }
+
+    /// Hands over until this node leads.
+    pub(crate) async fn lead(&self, id: u16) {
+        let led = timeout(TIMEOUT, async {
+            while !leads(&self.nodes[&id]) {
+                let to = Some(NodeId(id));
+                match self.operator.transfer_leadership(to, TIMEOUT).await {
+                    Ok(_) | Err(ManageError::TransferFailed | ManageError::Unknown) => {}
+                    Err(error) if error.is_passing() => {}
+                    // It has been elected meanwhile.
+                    Err(error) => assert!(leads(&self.nodes[&id]), "{error}"),
+                }
+            }
+        });
+        assert!(led.await.is_ok(), "node {id} does not lead");
     }
 
     pub(crate) async fn stop(&mut self, id: u16) {
@@ -123,6 +152,19 @@ impl<A: LogProtocol> Group<A> {
         let identity = self.ca.issue(Role::Client).unwrap();
         Client::connect(self.founders.clone(), &identity, Limits::default(), None).unwrap()
     }
+}
+
+/// Repeats a change of members whose leader was lost meanwhile, as it is when a busy machine stalls for an election timeout.
+/// Returns its entry, unless an attempt without an answer has made it.
+async fn made(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<Index> {
+    for attempt in 0..4 {
+        match change().await {
+            Err(ManageError::Unknown) => {}
+            Err(ManageError::Impossible) if attempt > 0 => return None,
+            outcome => return Some(outcome.unwrap()),
+        }
+    }
+    panic!("the outcome of a change of members stays unknown");
 }
 
 fn settings<A: LogProtocol>(

@@ -163,7 +163,7 @@ impl Host {
             cluster,
             address,
             identity: settings.identity,
-            members: settings.nodes,
+            members: BTreeMap::new(),
             limits: settings.limits,
             link: settings.link,
         };
@@ -178,6 +178,8 @@ impl Host {
             // A node in memory that restarts has forgotten its promises, as one with an empty disk.
             None => Arc::clone(&disks_met).learn_from(&endpoint),
         }
+        let endpoint = endpoint.listen();
+        endpoint.set_members(settings.nodes);
         let place = Place {
             node,
             boot: opened.boot,
