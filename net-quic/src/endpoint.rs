@@ -44,6 +44,8 @@ use tokio::{
 
 /// Time that calls under way are given to end when the endpoint closes.
 const DRAIN: Duration = Duration::from_secs(1);
+/// How long the end waits for a small file that is being written.
+const KEPT_WITHIN: Duration = Duration::from_secs(10);
 /// Removed members are reached for this long after the removal is certain. A removed leader still waits for
 /// answers: without them its clients would get none either.
 const PARTING: Duration = Duration::from_millis(500);
@@ -132,6 +134,7 @@ impl Endpoint {
             link: config.link,
             closing: watch::Sender::new(false),
             disks_met: watch::Sender::default(),
+            keeping_disks: Arc::new(Semaphore::new(1)),
             handshakes: AtomicUsize::new(0),
             handshakes_by_address: accept::Quota::default(),
             clients_by_certificate: accept::Quota::default(),
@@ -243,6 +246,11 @@ impl Endpoint {
     /// The disks of all founders that were connected since the start. Each new connection is a change.
     pub(crate) fn disks_met(&self) -> watch::Receiver<BTreeMap<NodeId, DiskId>> {
         self.shared.disks_met.subscribe()
+    }
+
+    /// Whoever writes these into the node's folder holds its permit: [`end`](Self::end) waits for that.
+    pub(crate) fn keeping_disks(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.keeping_disks)
     }
 
     /// The runtime of its tasks.
@@ -593,6 +601,15 @@ impl Endpoint {
         let freed = socket::free(&self.shared.quinn, &self.shared.socket);
         if timeout(DRAIN, freed).await.is_err() {
             tracing::warn!("the address of a node that has ended is still taken");
+        }
+        // Whoever uses the folder next may write the same file.
+        let keeping = &self.shared.keeping_disks;
+        let kept = timeout(KEPT_WITHIN, keeping.acquire()).await;
+        keeping.close();
+        if kept.is_err() {
+            tracing::warn!(
+                "a node that has ended still writes the file `founding`: its disk may hang"
+            );
         }
     }
 }

@@ -63,6 +63,8 @@ pub(crate) struct Shared {
     pub(crate) closing: watch::Sender<bool>,
     /// The disks of all founders that were connected since the start.
     pub(crate) disks_met: watch::Sender<BTreeMap<NodeId, DiskId>>,
+    /// Held while they are written into the node's folder. Closed when the endpoint has ended.
+    pub(crate) keeping_disks: Arc<Semaphore>,
     pub(crate) handshakes: AtomicUsize,
     /// Handshakes under way, by address.
     pub(crate) handshakes_by_address: accept::Quota<IpAddr>,

@@ -261,3 +261,20 @@ async fn only_nodes_are_told_by_which_entry_this_one_was_readmitted() {
     let roles = [Role::Node(THREE), Role::Client, Role::Operator];
     assert_eq!(roles.map(told), [Some(Index(9)), None, None]);
 }
+
+/// The file was still being written after a shutdown, and `name_disks` or the next start failed.
+#[tokio::test]
+async fn the_end_waits_for_disks_that_are_being_kept_and_none_are_kept_later() {
+    let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
+    let (keeping, address) = (endpoint.keeping_disks(), endpoint.local_address().unwrap());
+    let writing = keeping.acquire().await.unwrap();
+    let ended = tokio::spawn(endpoint.close());
+    until("the address is free", || {
+        std::net::UdpSocket::bind(address).is_ok()
+    })
+    .await;
+    assert!(!ended.is_finished());
+    drop(writing);
+    ended.await.unwrap();
+    assert!(keeping.acquire().await.is_err());
+}

@@ -220,12 +220,16 @@ impl Kept {
     pub(super) fn guard(mut self, endpoint: &Endpoint) {
         self.name_to(endpoint);
         let (mut met, name) = (endpoint.disks_met(), endpoint.founded_later());
+        let keeping = endpoint.keeping_disks();
         endpoint.spawn(async move {
-            while met.changed().await.is_ok() {
+            while met.changed().await.is_ok()
+                && let Ok(permit) = Arc::clone(&keeping).acquire_owned().await
+            {
                 let disks = met.borrow_and_update().clone();
                 // Waits for the disk.
                 let kept = tokio::task::spawn_blocking(move || {
                     self.learn(disks);
+                    drop(permit);
                     self
                 });
                 let Ok(kept) = kept.await else { return };
