@@ -123,8 +123,8 @@ pub(super) struct Stretch {
     paths: Vec<Path>,
     due: Time,
     factor: f64,
-    /// The factor for periods.
-    crowding: f64,
+    /// By how much awake groups make periods longer.
+    period_factor: f64,
     /// The round trip that it follows.
     round_trip: Duration,
     /// How long the last two syncs took, the newest first.
@@ -150,7 +150,7 @@ impl Stretch {
             paths: Vec::new(),
             due: Time::ZERO,
             factor: 1.0,
-            crowding: 1.0,
+            period_factor: 1.0,
             round_trip: Duration::ZERO,
             syncs: [Duration::ZERO; 2],
             synced: Time::ZERO,
@@ -174,7 +174,7 @@ impl Stretch {
             let is_awake = is_awake();
             among.set_awake(is_awake);
             if !is_awake {
-                self.crowding = 1.0;
+                self.period_factor = 1.0;
             }
         }
     }
@@ -206,7 +206,7 @@ impl Stretch {
         self.factor = factor(self.round_trip);
         // Step by step: the other members may notice a crowd later. And a group that one request has woken soon rests again,
         // or the crowd would keep itself awake.
-        self.crowding = factor(Duration::ZERO).min(2.0 * self.crowding);
+        self.period_factor = factor(Duration::ZERO).min(2.0 * self.period_factor);
         self.paths
             .retain(|path| measured.iter().any(|(peer, _)| *peer == path.peer));
         for (peer, round_trip) in measured {
@@ -276,7 +276,7 @@ impl Stretch {
     #[inline]
     pub(super) fn of_period(&self, period: Duration) -> Duration {
         let pace = self.pace.as_ref().map_or(1.0, Pace::periods);
-        times(period, pace * self.crowding)
+        times(period, pace * self.period_factor)
     }
 }
 

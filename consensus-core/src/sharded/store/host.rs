@@ -1,5 +1,7 @@
 //! A shard that this machine hosts: its keys, and the transactions that it coordinates.
 
+mod calls;
+
 use super::{
     Item, Limits, Step, Store,
     ask::{Ask, Reply},
@@ -18,47 +20,13 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
-
-/// Calls of one machine that a shard remembers, to recognise questions that were overtaken.
-const CALLS: usize = 16_384;
+use calls::{Calls, caller};
 
 /// A question, and the machine that has asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Asker {
     pub(super) machine: NodeId,
     pub(super) id: u64,
-}
-
-/// The newest question about each call of one machine.
-#[derive(Debug, Default)]
-struct Calls {
-    newest: BTreeMap<u64, u64>,
-    /// The calls by their newest questions.
-    questions: BTreeMap<u64, u64>,
-    /// Questions up to this one are forgotten, and no longer served. The calls still are: a machine that has no answer
-    /// asks again, with a higher number.
-    forgotten: Option<u64>,
-}
-
-impl Calls {
-    /// Whether `id` is a new question about `call`.
-    fn admit(&mut self, call: u64, id: u64) -> bool {
-        let newest = self.newest.get(&call).copied();
-        if Some(id) <= self.forgotten.max(newest) {
-            return false;
-        }
-        if let Some(before) = self.newest.insert(call, id) {
-            self.questions.remove(&before);
-        }
-        self.questions.insert(id, call);
-        if self.newest.len() > CALLS
-            && let Some((oldest, call)) = self.questions.pop_first()
-        {
-            self.newest.remove(&call);
-            self.forgotten = Some(oldest);
-        }
-        true
-    }
 }
 
 /// A question for values.
@@ -82,24 +50,6 @@ struct Begun {
     /// machine, must not be carried out after the client has the answer.
     refused: Option<Bytes>,
     answered: bool,
-}
-
-/// The client whose last call is remembered, and the number of its call.
-///
-/// For a call without a session that is the machine, which asks again until it has an answer: each question would be
-/// carried out otherwise. Sessions draw their numbers at random, and none has these.
-fn caller(
-    (machine, origin): (NodeId, u64),
-    call: u64,
-    asked: (ClientId, Sequence),
-) -> (ClientId, Sequence) {
-    match asked {
-        (ClientId(0), Sequence(place @ 1..)) => {
-            let client = u128::from(origin) << 80 | u128::from(machine.0) << 64 | u128::from(place);
-            (ClientId(!client), Sequence(call))
-        }
-        other => other,
-    }
 }
 
 #[derive(Debug)]
@@ -526,118 +476,4 @@ fn refused(reason: AbortReason) -> Reply {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ask(hosted: &mut Hosted, call: u64, id: u64) -> Vec<Request> {
-        ask_from(hosted, NodeId(1), ClientId(call.into()), call, id)
-    }
-
-    fn ask_from(
-        hosted: &mut Hosted,
-        machine: NodeId,
-        client: ClientId,
-        call: u64,
-        id: u64,
-    ) -> Vec<Request> {
-        let steps = alloc::vec![Step::Delete { key: "key".into() }];
-        let ask = Ask::Transact {
-            origin: 0,
-            call,
-            client,
-            sequence: Sequence(1),
-            age: 0,
-            steps,
-        };
-        let asker = Asker { machine, id };
-        let mut requests = Vec::new();
-        hosted.asked(asker, kv::encode(&ask), &mut requests);
-        requests
-    }
-
-    /// The only shard, once it is restored.
-    fn hosted() -> Hosted {
-        let mut requests = Vec::new();
-        let limits = Limits::default();
-        let mut hosted = Hosted::new(NodeId(1), 1, Boot(1), &limits, &mut requests);
-        let in_doubt = Event::InDoubt {
-            token: Token(1),
-            transactions: Vec::new(),
-        };
-        hosted.event(in_doubt, &mut requests);
-        hosted
-    }
-
-    /// Its counter of starts has begun anew, and its numbers with it.
-    #[test]
-    fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
-        let mut hosted = hosted();
-        let mut ask = |origin| {
-            let ask = Ask::Transact {
-                origin,
-                call: 1,
-                client: ClientId(0),
-                sequence: Sequence(1),
-                age: 0,
-                steps: alloc::vec![Step::Delete { key: "key".into() }],
-            };
-            let (machine, mut requests) = (NodeId(1), Vec::new());
-            hosted.asked(Asker { machine, id: 2 }, kv::encode(&ask), &mut requests);
-            matches!(requests[..], [Request::Node { .. }])
-        };
-        assert_eq!([ask(0), ask(0), ask(77)], [true, false, true]);
-    }
-
-    /// The machine asks again when the answer takes long.
-    #[test]
-    fn a_call_without_a_session_begins_one_transaction() {
-        let mut hosted = hosted();
-        let mut ask = |machine, call, id| {
-            let (machine, nobody) = (NodeId(machine), ClientId(0));
-            ask_from(&mut hosted, machine, nobody, call, id).len()
-        };
-        assert_eq!([ask(1, 1, 2), ask(1, 1, 3)], [1, 0]);
-        assert_eq!(ask(2, 1, 2), 1, "another machine's");
-    }
-
-    /// A machine may have more calls open than a shard remembers, and asks about each until it is answered.
-    #[test]
-    fn a_call_is_answered_although_many_came_after_it() {
-        let mut hosted = hosted();
-        let calls = CALLS as u64 + 1;
-        let began = ask(&mut hosted, 1, 1);
-        let Some(Request::Node {
-            request: atomic_commit::Request::Begin { token, .. },
-            ..
-        }) = began.first()
-        else {
-            panic!("not begun: {began:?}");
-        };
-        (2..=calls).for_each(|call| assert_eq!(ask(&mut hosted, call, call).len(), 1));
-        let again = calls + 1;
-        assert_eq!(ask(&mut hosted, 1, again), [], "it is under way");
-        assert_eq!(ask(&mut hosted, 1, 1), [], "overtaken");
-
-        let transaction = Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence: 1,
-        };
-        let token = *token;
-        let started = Event::Started { token, transaction };
-        let ended = Event::Ended {
-            token,
-            transaction,
-            outcome: Outcome::Commit,
-            reason: AbortReason::None,
-        };
-        let mut requests = Vec::new();
-        hosted.event(started, &mut requests);
-        hosted.event(ended, &mut requests);
-        let answered = requests.iter().find_map(|request| match request {
-            Request::Answer { id, .. } => Some(*id),
-            _ => None,
-        });
-        assert_eq!(answered, Some(again));
-    }
-}
+mod tests;

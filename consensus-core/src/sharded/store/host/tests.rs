@@ -1,0 +1,115 @@
+//! A hosted shard, and questions that come again.
+
+use super::{calls::CALLS, *};
+
+fn ask(hosted: &mut Hosted, call: u64, id: u64) -> Vec<Request> {
+    ask_from(hosted, NodeId(1), ClientId(call.into()), call, id)
+}
+
+fn ask_from(
+    hosted: &mut Hosted,
+    machine: NodeId,
+    client: ClientId,
+    call: u64,
+    id: u64,
+) -> Vec<Request> {
+    let steps = alloc::vec![Step::Delete { key: "key".into() }];
+    let ask = Ask::Transact {
+        origin: 0,
+        call,
+        client,
+        sequence: Sequence(1),
+        age: 0,
+        steps,
+    };
+    let asker = Asker { machine, id };
+    let mut requests = Vec::new();
+    hosted.asked(asker, kv::encode(&ask), &mut requests);
+    requests
+}
+
+/// The only shard, once it is restored.
+fn hosted() -> Hosted {
+    let mut requests = Vec::new();
+    let limits = Limits::default();
+    let mut hosted = Hosted::new(NodeId(1), 1, Boot(1), &limits, &mut requests);
+    let in_doubt = Event::InDoubt {
+        token: Token(1),
+        transactions: Vec::new(),
+    };
+    hosted.event(in_doubt, &mut requests);
+    hosted
+}
+
+/// Its counter of starts has begun anew, and its numbers with it.
+#[test]
+fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
+    let mut hosted = hosted();
+    let mut ask = |origin| {
+        let ask = Ask::Transact {
+            origin,
+            call: 1,
+            client: ClientId(0),
+            sequence: Sequence(1),
+            age: 0,
+            steps: alloc::vec![Step::Delete { key: "key".into() }],
+        };
+        let (machine, mut requests) = (NodeId(1), Vec::new());
+        hosted.asked(Asker { machine, id: 2 }, kv::encode(&ask), &mut requests);
+        matches!(requests[..], [Request::Node { .. }])
+    };
+    assert_eq!([ask(0), ask(0), ask(77)], [true, false, true]);
+}
+
+/// The machine asks again when the answer takes long.
+#[test]
+fn a_call_without_a_session_begins_one_transaction() {
+    let mut hosted = hosted();
+    let mut ask = |machine, call, id| {
+        let (machine, nobody) = (NodeId(machine), ClientId(0));
+        ask_from(&mut hosted, machine, nobody, call, id).len()
+    };
+    assert_eq!([ask(1, 1, 2), ask(1, 1, 3)], [1, 0]);
+    assert_eq!(ask(2, 1, 2), 1, "another machine's");
+}
+
+/// A machine may have more calls open than a shard remembers, and asks about each until it is answered.
+#[test]
+fn a_call_is_answered_although_many_came_after_it() {
+    let mut hosted = hosted();
+    let calls = CALLS as u64 + 1;
+    let began = ask(&mut hosted, 1, 1);
+    let Some(Request::Node {
+        request: atomic_commit::Request::Begin { token, .. },
+        ..
+    }) = began.first()
+    else {
+        panic!("not begun: {began:?}");
+    };
+    (2..=calls).for_each(|call| assert_eq!(ask(&mut hosted, call, call).len(), 1));
+    let again = calls + 1;
+    assert_eq!(ask(&mut hosted, 1, again), [], "it is under way");
+    assert_eq!(ask(&mut hosted, 1, 1), [], "overtaken");
+
+    let transaction = Transaction {
+        coordinator: NodeId(1),
+        boot: Boot(1),
+        sequence: 1,
+    };
+    let token = *token;
+    let started = Event::Started { token, transaction };
+    let ended = Event::Ended {
+        token,
+        transaction,
+        outcome: Outcome::Commit,
+        reason: AbortReason::None,
+    };
+    let mut requests = Vec::new();
+    hosted.event(started, &mut requests);
+    hosted.event(ended, &mut requests);
+    let answered = requests.iter().find_map(|request| match request {
+        Request::Answer { id, .. } => Some(*id),
+        _ => None,
+    });
+    assert_eq!(answered, Some(again));
+}
