@@ -2,20 +2,25 @@
 //! the moments and the names.
 
 use crate::Time;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::{
+    collections::{BTreeMap, BinaryHeap},
+    vec::Vec,
+};
+use core::cmp::Reverse;
 
 /// Pending timers of one protocol.
 #[derive(Clone, Debug)]
 pub struct Timers<T> {
     moments: BTreeMap<T, Time>,
-    order: BTreeSet<(Time, T)>,
+    /// Has outdated entries too, but never on top. A second tree would cost the compiler four times as much for each protocol.
+    order: BinaryHeap<Reverse<(Time, T)>>,
 }
 
 impl<T> Default for Timers<T> {
     fn default() -> Self {
         Self {
             moments: BTreeMap::new(),
-            order: BTreeSet::new(),
+            order: BinaryHeap::new(),
         }
     }
 }
@@ -23,38 +28,89 @@ impl<T> Default for Timers<T> {
 impl<T: Copy + Ord> Timers<T> {
     /// Sets `timer` to go off at `moment`, whatever it was set to before.
     pub fn set(&mut self, timer: T, moment: Time) {
-        if let Some(old) = self.moments.insert(timer, moment) {
-            self.order.remove(&(old, timer));
+        if self.moments.insert(timer, moment) != Some(moment) {
+            self.order.push(Reverse((moment, timer)));
+            self.drop_outdated();
         }
-        self.order.insert((moment, timer));
     }
 
     /// Cancels `timer`.
     pub fn cancel(&mut self, timer: T) {
-        if let Some(old) = self.moments.remove(&timer) {
-            self.order.remove(&(old, timer));
+        if self.moments.remove(&timer).is_some() {
+            self.drop_outdated();
+        }
+    }
+
+    fn drop_outdated(&mut self) {
+        // Below a timer that stays on top they would pile up.
+        if self.order.len() > 2 * self.moments.len() + 2 {
+            self.order.clear();
+            for (timer, moment) in &self.moments {
+                self.order.push(Reverse((*moment, *timer)));
+            }
+        }
+        while let Some(Reverse((moment, timer))) = self.order.peek()
+            && self.moments.get(timer) != Some(moment)
+        {
+            self.order.pop();
         }
     }
 
     /// When the next one goes off.
     #[must_use]
     pub fn next(&self) -> Option<Time> {
-        self.order.first().map(|(moment, _)| *moment)
+        self.order.peek().map(|Reverse((moment, _))| *moment)
     }
 
     /// Takes out the earliest timer that has expired by `now`; equal moments in the order of names.
     pub fn pop(&mut self, now: Time) -> Option<T> {
-        let (moment, timer) = *self.order.first()?;
+        let Reverse((moment, timer)) = *self.order.peek()?;
         if moment > now {
             return None;
         }
-        self.order.pop_first();
-        self.moments.remove(&timer);
+        self.cancel(timer);
         Some(timer)
     }
 
     /// All pending timers in the order in which they expire.
     pub fn iter(&self) -> impl Iterator<Item = (Time, T)> + '_ {
-        self.order.iter().copied()
+        let pending = self.moments.iter().map(|(timer, moment)| (*moment, *timer));
+        let mut pending: Vec<_> = pending.collect();
+        pending.sort_unstable();
+        pending.into_iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn timers_expire_as_they_were_last_set(
+            steps in prop::collection::vec((0..4u8, 0..6u8, 0..8u64), 0..200),
+        ) {
+            let (mut timers, mut expected) = (Timers::default(), Vec::new());
+            for (kind, timer, moment) in steps {
+                let moment = Time::from_nanos(moment);
+                if kind == 0 {
+                    let is_due = expected.first().is_some_and(|(first, _)| *first <= moment);
+                    prop_assert_eq!(timers.pop(moment), is_due.then(|| expected.remove(0).1));
+                } else {
+                    expected.retain(|(_, other)| *other != timer);
+                    if kind == 1 {
+                        timers.cancel(timer);
+                    } else {
+                        timers.set(timer, moment);
+                        expected.push((moment, timer));
+                        expected.sort_unstable();
+                    }
+                }
+                prop_assert_eq!(timers.next(), expected.first().map(|(moment, _)| *moment));
+                prop_assert_eq!(&timers.iter().collect::<Vec<_>>(), &expected);
+                prop_assert!(timers.order.len() <= 2 * expected.len() + 2);
+            }
+        }
     }
 }

@@ -166,9 +166,12 @@ impl Stats {
     /// second fills no disk.
     pub(crate) fn refuse(&self, counter: Counter, peer: impl fmt::Display, why: impl fmt::Display) {
         self.add(counter, 1);
+        self.log(counter, peer.to_string(), &why);
+    }
+
+    fn log(&self, counter: Counter, mut peer: String, why: &dyn fmt::Display) {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let mut peer = peer.to_string();
         if logged.len() >= PEERS_MAX && !logged.contains_key(&peer) {
             logged.retain(|_, (since, _)| now.duration_since(*since) < SILENCE);
             if logged.len() >= PEERS_MAX {

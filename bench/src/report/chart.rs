@@ -106,6 +106,7 @@ impl Style {
 
 /// A logarithmic axis for response times, which begins and ends at a label. The labels of plotters are powers of ten,
 /// and often none of them is in the range.
+#[inline]
 fn times(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
     // Room for the dots.
     let (low, high) = (lowest.max(1.0) * 0.9, highest.max(1.0) * 1.1);
@@ -126,6 +127,7 @@ fn times(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
 
 /// Response time over the percentile. Each further nine has as much room as the one before. `None` when no
 /// run has a readable histogram.
+#[inline]
 pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
     let curves: Vec<_> = runs
         .iter()
@@ -158,6 +160,7 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
 }
 
 /// Operations done in each second, with a mark where a fault was injected.
+#[inline]
 pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let points = || runs.iter().flat_map(|(_, run)| &run.timeline);
     let all = runs.iter().flat_map(|(_, run)| rates(run));
@@ -229,6 +232,7 @@ pub(super) type Point = (f64, f64, f64);
 
 /// Response time over throughput: a dot for the median, and a line up to the 99th percentile. Loads of one
 /// series are joined in their order. `None` when there is no point.
+#[inline]
 pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
     let points = || series.iter().flat_map(|(_, points)| points);
     let right = points().map(|point| point.0).reduce(f64::max)? * 1.1;
@@ -266,6 +270,7 @@ pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
 }
 
 /// Points (1 ÷ share that is slower, microseconds); `None` when the histogram is empty or damaged.
+#[inline]
 fn quantiles(encoded: &str) -> Option<Vec<(f64, f64)>> {
     let bytes = STANDARD.decode(encoded).ok()?;
     let histogram: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).ok()?;
@@ -314,6 +319,7 @@ pub(super) fn alone(drawing: &str, key: &[(Style, String)]) -> String {
 }
 
 /// A drawing with a label for screen readers; the figures are in the page's tables.
+#[inline]
 fn svg(
     name: &str,
     draw: impl FnOnce(&DrawingArea<SVGBackend<'_>, plotters::coord::Shift>) -> Drawn,

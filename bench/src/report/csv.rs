@@ -76,6 +76,7 @@ const FIGURES: [&str; 37] = [
 const TEXTS: [&str; 4] = ["placement", "link", "faults", "verdict.reasons"];
 
 /// The text of the file: a line of names, and one for each run in the order of the report.
+#[inline]
 pub(super) fn runs(report: &Report) -> String {
     let names = [&SETTINGS[..], &FIGURES, &TEXTS].concat();
     let mut text = names.join(",");
@@ -87,6 +88,7 @@ pub(super) fn runs(report: &Report) -> String {
     text
 }
 
+#[inline]
 fn line(run: &Run) -> String {
     let fields = serde_json::to_value(run).expect("names are strings");
     let field = |name: &str| cell(fields.pointer(&format!("/{}", name.replace('.', "/"))));

@@ -41,6 +41,7 @@ impl Drawings {
         all.map(|(drawing, key)| Some(chart::alone(drawing.as_ref()?, key)))
     }
 
+    #[inline]
     pub(super) fn of(groups: &[Group<'_>]) -> Self {
         let drawn = drawn(groups);
         let has_baselines = groups.iter().any(|group| group.first().is_baseline());

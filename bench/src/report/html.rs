@@ -33,6 +33,7 @@ svg { width: 100%; height: auto; max-width: 60rem } svg text { fill: var(--ink) 
 
 /// The page.
 #[must_use]
+#[inline]
 pub fn page(report: &Report) -> String {
     let groups = groups(report);
     let page = html! {
@@ -200,6 +201,7 @@ fn drawing(svg: Option<&str>) -> Markup {
     }
 }
 
+#[inline]
 fn drawings(groups: &[Group<'_>]) -> Markup {
     let drawings = Drawings::of(groups);
     let source = html! {

@@ -1,4 +1,7 @@
 //! Report of a measurement: a folder with `report.json`, `report.html`, `runs.csv` and one file for each run.
+//
+// Functions that use `serde_json` or `plotters`, and their callers, are `#[inline]` for the sake of the build. They are then compiled
+// only where they are called: in `xtask`, without optimisation. They run once for each report.
 
 mod chart;
 mod command;
@@ -78,6 +81,7 @@ pub enum ReportError {
 impl Report {
     /// The text of `report.json`: indented, with a final newline.
     #[must_use]
+    #[inline]
     pub fn to_json(&self) -> String {
         let mut text = serde_json::to_string_pretty(self).expect("names are strings");
         text.push('\n');
@@ -90,6 +94,7 @@ impl Report {
     ///
     /// # Errors
     /// The first file that could not be written or removed.
+    #[inline]
     pub fn write(&self, dir: &Path) -> Result<(), ReportError> {
         let raw = dir.join("runs");
         fs::create_dir_all(&raw).map_err(file("create", &raw))?;
@@ -118,6 +123,7 @@ impl Report {
     ///
     /// # Errors
     /// When there is none, or it is not a report of this schema.
+    #[inline]
     pub fn read(dir: &Path) -> Result<Self, ReportError> {
         let path = match is_report(dir) {
             true => dir.to_owned(),
@@ -166,6 +172,7 @@ impl Report {
     ///
     /// # Errors
     /// As [`read`](Self::read), or when the page cannot be written.
+    #[inline]
     pub fn rebuild(dir: &Path) -> Result<Self, ReportError> {
         let report = Self::read(dir)?;
         write(&Self::page(dir), &html::page(&report))?;
@@ -177,6 +184,7 @@ impl Report {
     ///
     /// # Errors
     /// The first file that could not be written.
+    #[inline]
     pub fn write_drawings(&self, dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
         let mut written = Vec::new();
         let texts = Drawings::of(&group::groups(self)).files();

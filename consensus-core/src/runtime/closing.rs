@@ -1,7 +1,7 @@
 //! Closes what waits for a disk when it is dropped.
 
 use super::event_count::lock;
-use alloc::sync::Arc;
+use alloc::{boxed::Box, sync::Arc};
 use core::time::Duration;
 use std::{sync::Mutex, thread};
 use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking, time::timeout};
@@ -10,9 +10,9 @@ use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking, time::timeout}
 const BEGINS_WITHIN: Duration = Duration::from_secs(1);
 
 /// What is to be dropped, and who waits for that. The first thread that has time takes it.
-type Slot<T> = Mutex<Option<(T, oneshot::Sender<()>)>>;
+type Slot = Mutex<Option<(Box<dyn Send>, oneshot::Sender<()>)>>;
 
-fn close<T>(slot: &Slot<T>) {
+fn close(slot: &Slot) {
     let taken = lock(slot).take();
     if let Some((value, closed)) = taken {
         drop(value);
@@ -30,6 +30,11 @@ fn close<T>(slot: &Slot<T>) {
 /// # Panics
 /// Outside a tokio runtime, and in one without timers.
 pub async fn close_aside<T: Send + 'static>(value: T) -> bool {
+    close_boxed(Box::new(value)).await
+}
+
+/// Not generic: tokio's tasks are compiled for each type of work.
+async fn close_boxed(value: Box<dyn Send>) -> bool {
     let (closed, mut wait) = oneshot::channel();
     let slot = Arc::new(Mutex::new(Some((value, closed))));
     let offered = Arc::clone(&slot);

@@ -9,7 +9,7 @@ use crate::{
     service::Group,
     sorted::SortedMap,
 };
-use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 
 /// What depends on no record may leave at once.
@@ -21,16 +21,16 @@ pub(super) const FREE: Early = Early::Authority(Lsn::ZERO);
 #[derive(Clone)]
 pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) config: Config<G, C>,
-    pub(super) shards: BTreeMap<NodeId, Inner<Host<G, C>>>,
+    pub(super) shards: SortedMap<NodeId, Inner<Host<G, C>>>,
     /// The runs that the application knows to be hosted here.
-    pub(super) hosting: BTreeMap<NodeId, Boot>,
+    pub(super) hosting: SortedMap<NodeId, Boot>,
     /// The newest run of each shard's node that the application knows to have begun.
     begun: SortedMap<NodeId, Boot>,
     /// The entry with each shard's members that the application knows, and whether as settled.
     members: SortedMap<NodeId, (Index, bool)>,
-    pub(super) routes: BTreeMap<NodeId, Route>,
+    pub(super) routes: SortedMap<NodeId, Route>,
     /// How messages travel to the other machines.
-    pub(super) reachability: BTreeMap<NodeId, Reachability>,
+    pub(super) reachability: SortedMap<NodeId, Reachability>,
     /// The application waits until other machines lead what this one has led.
     hands_over: bool,
 }
@@ -107,7 +107,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
     ) -> Result<Self, RecoverError> {
-        let mut found: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+        let mut found: SortedMap<NodeId, Vec<_>> = SortedMap::new();
         let mut last = Lsn::ZERO;
         for (lsn, record) in records {
             let Record {
@@ -135,11 +135,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         Ok(Self {
             shards: shards.collect::<Result<_, RecoverError>>()?,
             config,
-            hosting: BTreeMap::new(),
+            hosting: SortedMap::new(),
             begun: SortedMap::new(),
             members: SortedMap::new(),
-            routes: BTreeMap::new(),
-            reachability: BTreeMap::new(),
+            routes: SortedMap::new(),
+            reachability: SortedMap::new(),
             hands_over: false,
         })
     }

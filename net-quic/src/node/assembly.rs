@@ -15,13 +15,16 @@ use consensus_core::{
     service::Service,
     storage::{Disk, Recovered, snapshots::SnapshotStore, wal},
 };
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 /// Heartbeats in a row without a request after which a leader offers rest.
 const RESTS_AFTER: u8 = 10;
 /// The same for the groups of a host. Where requests are spread over thousands, each wakes a group, and the heartbeats that
 /// follow are most of what it costs.
 const HOSTED_RESTS_AFTER: u8 = 3;
+
+/// Waits for the end of a replica, and says why it has failed.
+pub(super) type Ended = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// The node on which a replica runs.
 #[derive(Clone)]
@@ -63,13 +66,12 @@ impl<M: 'static> Transport<M> for AnyTransport<M> {
     }
 }
 
-/// What a replica is made of, beside its node and its network.
-pub(super) struct Assembly<A: Runnable> {
+/// What a replica is made of, beside its protocol, its node and its network.
+pub(super) struct Assembly {
     pub(super) group: GroupId,
     /// Its identity.
     pub(super) disk_id: DiskId,
     pub(super) members: Members,
-    pub(super) protocol: A::Options,
     pub(super) options: runtime::Options,
     pub(super) records: Vec<Recovered>,
     pub(super) durable: Lsn,
@@ -78,10 +80,11 @@ pub(super) struct Assembly<A: Runnable> {
     pub(super) snapshots: Option<SnapshotStore>,
 }
 
-impl<A: Runnable> Assembly<A> {
+impl Assembly {
     /// Starts it. Also returns the clients' side, which is not served yet.
-    pub(super) fn run(
+    pub(super) fn run<A: Runnable>(
         self,
+        protocol: A::Options,
         place: Place,
         inbox: Inbox<A::Message>,
         transport: Box<dyn Transport<A::Message>>,
@@ -108,7 +111,7 @@ impl<A: Runnable> Assembly<A> {
             reports: told,
         });
         let frame_bytes_max = endpoint.frame_bytes_max() as usize;
-        let protocol = A::within(self.protocol, frame_bytes_max);
+        let protocol = A::within(protocol, frame_bytes_max);
         let mut service = service(&protocol, &self.members, node, boot);
         if !self.members.contains(node) {
             service.joined_with(self.disk_id);
@@ -160,14 +163,7 @@ impl<A: Runnable> Assembly<A> {
                 members: running.group(),
                 transfers: Arc::clone(transfers),
             };
-            let ended = Box::pin(running.ended());
-            endpoint.spawn(async move {
-                tokio::select! {
-                    never = full_disk.hand_over() => match never {},
-                    // The endpoint of a host outlives its replicas.
-                    _ = ended => {}
-                }
-            });
+            full_disk.start(&endpoint, Box::pin(running.ended()));
         }
         let inspected = Arc::new(inspect::Inspected {
             algorithm: A::NAME,

@@ -56,6 +56,9 @@ pub(super) struct Found<'a> {
     pub(super) others: BTreeMap<NodeId, DiskId>,
 }
 
+/// [`founders`] of the protocol that is started.
+pub(super) type FoundersOf<'a> = &'a dyn Fn(&Said, &Found<'_>) -> Option<Founders>;
+
 impl Kept {
     /// Compares what a start says with what the folder says, before anything is changed. `is_written`: the log has records of
     /// the group.
@@ -139,17 +142,17 @@ impl Kept {
         is_given_up(&self.founding)
     }
 
-    /// Writes down what the folder did not say yet. `options` are the protocol's.
+    /// Writes down what the folder did not say yet.
     ///
     /// # Errors
     /// When the node founded the group with another disk, or the system refuses.
-    pub(super) fn complete<A: Runnable>(
+    pub(super) fn complete(
         &mut self,
         said: &Said,
-        options: &A::Options,
+        founders: FoundersOf<'_>,
         found: &Found<'_>,
     ) -> Result<(), StartError> {
-        let judged = self.judge::<A>(said, options, found)?;
+        let judged = self.judge(said, founders, found)?;
         judged.map_or(Ok(()), |founding| self.write(founding))
     }
 
@@ -157,10 +160,10 @@ impl Kept {
     ///
     /// # Errors
     /// When the node founded the group with another disk.
-    pub(super) fn judge<A: Runnable>(
+    pub(super) fn judge(
         &mut self,
         said: &Said,
-        options: &A::Options,
+        founders: FoundersOf<'_>,
         found: &Found<'_>,
     ) -> Result<Option<Founding>, StartError> {
         let mut founding = self.founding.clone();
@@ -185,7 +188,7 @@ impl Kept {
         }
         if founding.founders == Founders::Unknown {
             // Whatever is wrong with the records, the start reports it right after this.
-            let Some(founders) = founders::<A>(said, options, found) else {
+            let Some(founders) = founders(said, found) else {
                 return Ok(None);
             };
             if !found.records.is_empty() {
@@ -307,7 +310,11 @@ fn contradiction(
 
 /// The founders of the group of a folder that does not name them. None when its records are not this
 /// protocol's.
-fn founders<A: Runnable>(said: &Said, options: &A::Options, found: &Found<'_>) -> Option<Founders> {
+pub(super) fn founders<A: Runnable>(
+    said: &Said,
+    options: &A::Options,
+    found: &Found<'_>,
+) -> Option<Founders> {
     let nodes = Founders::Nodes(said.founders.iter().collect());
     if found.records.is_empty() {
         return Some(nodes);

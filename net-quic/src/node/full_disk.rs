@@ -4,7 +4,8 @@
 //! Another leader would soon accept commands that are not committed, and full disks would write them into the room that their nodes
 //! need to vote and to start. Nodes that are down do not count as full: one full disk and one restart would stop a group of three.
 
-use crate::snapshots::SnapshotTransfers;
+use super::assembly::Ended;
+use crate::{Endpoint, snapshots::SnapshotTransfers};
 use consensus_core::{
     GroupId, NodeId,
     contract::replicated_log::{LogRole, LogView},
@@ -32,8 +33,18 @@ pub(super) struct FullDisk {
 }
 
 impl FullDisk {
+    /// Watches the disk until the replica has ended: the endpoint of a host outlives its replicas.
+    pub(super) fn start(self, endpoint: &Endpoint, ended: Ended) {
+        endpoint.spawn(async move {
+            tokio::select! {
+                never = self.hand_over() => match never {},
+                _ = ended => {}
+            }
+        });
+    }
+
     /// Hands leadership over whenever this node leads and its disk is full.
-    pub(super) async fn hand_over(self) -> Infallible {
+    async fn hand_over(self) -> Infallible {
         loop {
             stays_full(|| self.watch.disk_filled(), || self.is_full()).await;
             let mut pause = PAUSE;

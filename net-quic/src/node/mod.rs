@@ -26,6 +26,7 @@
 
 mod assembly;
 mod backup;
+mod calls;
 mod durability;
 mod error;
 mod folder;
@@ -37,6 +38,7 @@ mod leaderless;
 mod membership;
 #[cfg(feature = "monitor")]
 mod monitor;
+mod opening;
 mod preference;
 mod pulses;
 mod replica;
@@ -58,30 +60,22 @@ pub use settings::{Joins, Settings};
 pub(crate) use stored::other_groups;
 pub use stored::{check_stored, stored_groups};
 
-use crate::backup::BackupError;
 use crate::snapshots::{SessionLimit, SnapshotStatus, SnapshotTransfers};
-use crate::{
-    Endpoint, EndpointConfig, Gateway, HostAddress, Identity, Inbound, NetError, Resolver, Stats,
-};
-use assembly::{Assembly, Place};
+use crate::{Endpoint, HostAddress, Identity, Inbound, NetError, Resolver, Stats};
 use backup::Backups;
-use bytes::Bytes;
+use calls::Calls;
 use consensus_core::{
-    Boot, ClientId, ClusterId, Contract, DiskId, GroupId, Index, Lsn, Members, NodeId, Sequence,
-    Wire,
-    contract::replicated_log::{Manifest, MemberChange, SnapshotId},
+    Boot, ClusterId, Contract, DiskId, GroupId, Members, NodeId, Wire,
     runtime::{self, Counts, Handle, Inbox, NodeError, Runnable, Running, Status},
-    service::{Answer, Group, Manage, Refusal, Service},
+    service::{Group, Manage, Service},
     storage::wal::{self, FormatError},
 };
-use durability::waiting;
-use folder::Folder;
-use founding::{Found, Kept, Said};
-use pulses::Pulses;
+use founding::{Found, Said};
+use opening::Start;
 use rand::{TryRng, rngs::SysRng};
 use std::{
     collections::BTreeMap,
-    fmt, io, iter,
+    fmt, io,
     net::SocketAddr,
     path::Path,
     sync::{Arc, Weak},
@@ -169,174 +163,43 @@ async fn start_limited<A: Runnable>(
     limit: Arc<SessionLimit>,
     service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> Result<RunningNode<A>, StartError> {
-    let node = settings.node;
-    let (members, address) = place(&settings)?;
-    // Both addresses are tried where they differ: contacts say where nodes are now, and members where they
-    // were.
-    let contacts = settings.contacts.into_iter();
-    let mut addresses: BTreeMap<_, Vec<_>> = contacts.map(|(n, at)| (n, vec![at])).collect();
-    for (node, address) in settings.members {
-        addresses.entry(node).or_default().push(address);
-    }
-    let mut options = settings.runtime;
-    options.seed = draw()?;
-    let cluster = settings.cluster;
-    let joined = settings.joins != Joins::Founds;
-    let said = Said {
-        protocol: A::NAME,
-        founders: members.clone(),
-    };
-    let folder = Folder::of(&settings.durability, &settings.files);
-    let mut founding = match folder.clone() {
-        // Before the log is opened, which counts a start.
-        Some(folder) => {
-            let said = said.clone();
-            let checked = waiting(move || match folder.others(iter::empty())? {
-                groups if groups.is_empty() => Kept::check(&folder, (GROUP, false), &said),
-                groups => Err(StartError::MoreGroups {
-                    dir: folder.dir,
-                    groups,
-                }),
-            });
-            Some(checked.await?)
-        }
-        None => None,
-    };
-    let identity = wal::Identity { cluster, node };
-    let kept = (settings.durability, settings.files);
-    let mut opened = durability::open(kept, identity).await?;
-    let lasts = opened.lasts.clone().into_iter();
-    let logged = lasts.filter_map(|(group, last)| (last > Lsn::ZERO).then_some(group));
-    let snapshots = match folder {
-        Some(folder) => {
-            let read = waiting(move || {
-                // Of a host's folder, the subfolder may be gone that says so.
-                for group in logged {
-                    folder.group(group).founding(group, true)?;
-                }
-                folder.snapshots(cluster)
-            });
-            Some(read.await?)
-        }
-        None => None,
-    };
-    let records = opened.records.remove(&GROUP).unwrap_or_default();
-    let durable = opened.lasts.get(&GROUP).copied().unwrap_or_default();
-    if let Some(founding) = &mut founding {
-        let found = Found {
-            node,
-            disk: opened.disk_id,
-            boot: opened.boot,
-            durable,
-            records: &records,
-            joined,
-            others: BTreeMap::new(),
-        };
-        founding.complete::<A>(&said, &settings.protocol, &found)?;
-    }
-    limit.has_begun(durable);
-    // Only groups with a leader rest. Nodes without a replica of them send signs of life too, for all get them. Wrong options are
-    // reported by the start.
-    let may_rest = members.iter().chain([node]).any(|member| {
-        let config = A::config(&settings.protocol, &members, member);
-        config.is_ok_and(|config| A::elects_leader(&config))
-    });
-    let (disk, reports) = opened.disk.group(GROUP);
-    let inbox = runtime::inbox::<A::Message>(&reports, &options);
-    let config = EndpointConfig {
-        node,
-        boot: opened.boot,
-        disk: opened.disk_id,
-        cluster,
-        address,
+    let protocol = settings.protocol;
+    let start = Start {
+        algorithm: A::NAME,
+        contract: A::CONTRACT,
+        readmits: A::READMITS,
+        cluster: settings.cluster,
+        node: settings.node,
         identity: settings.identity,
-        members: BTreeMap::new(),
+        members: settings.members,
+        joins: settings.joins,
+        contacts: settings.contacts,
+        listen: settings.listen,
+        durability: settings.durability,
+        files: settings.files,
+        runtime: settings.runtime,
         limits: settings.limits,
         link: settings.link,
     };
-    // A machine without a replica has made no promises, and no log of its own will ever name it.
-    let own = A::config(&settings.protocol, &members, node);
-    let joins = match own.is_ok_and(|config| A::elects_leader(&config)) {
-        false if joined => Joins::New,
-        _ => settings.joins,
+    let opened = start.open().await?;
+    let elects = |members: &Members, node| {
+        A::config(&protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
     };
-    let endpoint = Endpoint::bind_as(config, joins, A::CONTRACT == Contract::ReplicatedLog)?;
-    if let Some(founding) = founding {
-        founding.guard(&endpoint);
-    }
-    let endpoint = endpoint.listen();
-    endpoint.tell(addresses);
-    let place = Place {
-        node,
-        boot: opened.boot,
-        address: endpoint.local_address()?,
-        endpoint: Arc::new(endpoint),
-        report: opened.report,
-        is_alone: true,
-        has_pulses: may_rest,
-        awake: runtime::AwakeGroups::default(),
-        #[cfg(feature = "monitor")]
-        durations: monitor::Durations::default(),
-    };
-    let pulses = place.has_pulses.then(|| Pulses::start(&place.endpoint));
+    let founders = |said: &Said, found: &Found<'_>| founding::founders::<A>(said, &protocol, found);
+    let (place, replica, pulses) = opened.bind(&limit, &elects, &founders)?;
+    let inbox = runtime::inbox::<A::Message>(&replica.reports, &replica.options);
     let transport = place
         .endpoint
         .peers::<A::Message>(GROUP, limit.delay(Arrivals(inbox.clone())));
-    let replica = Assembly {
-        group: GROUP,
-        disk_id: opened.disk_id,
-        members,
-        protocol: settings.protocol,
-        options,
-        records,
-        durable,
-        disk,
-        reports,
-        snapshots,
-    };
-    // The replica alone has the disk, and closes it when it ends.
-    drop(opened.disk);
-    let (running, calls) = replica.run(place, inbox, Box::new(transport), service)?;
+    let (running, calls) = replica.run(protocol, place, inbox, Box::new(transport), service)?;
     let endpoint = &running.endpoint;
     endpoint.follow(running.running.group());
     endpoint.follow_leader(running.running.watch().led());
     if let Some(pulses) = pulses {
-        // The process may live on, and its signs of life with it.
-        let ended = Box::pin(running.running.ended());
-        endpoint.spawn(async move {
-            let _ = ended.await;
-            pulses.interrupted(GROUP);
-        });
+        opening::end_pulses(endpoint, pulses, Box::pin(running.running.ended()));
     }
     calls.serve(endpoint, &running.inspected);
     Ok(running)
-}
-
-/// The founders of the group, and the address at which this node listens.
-fn place<A: Runnable>(settings: &Settings<A>) -> Result<(Members, SocketAddr), StartError> {
-    let node = settings.node;
-    let founders = settings.members.keys().copied();
-    let founders = founders.filter(|founder| settings.joins == Joins::Founds || *founder != node);
-    let members = Members::new(founders);
-    let members = members.map_err(|source| StartError::Members {
-        node,
-        source: Some(source),
-    })?;
-    let own = settings.listen.or(settings.members.get(&node).copied());
-    let may_start = match settings.joins {
-        Joins::Founds => members.contains(node),
-        Joins::New => {
-            A::CONTRACT == Contract::ReplicatedLog && !settings.members.contains_key(&node)
-        }
-        // Where the numbers of the nodes are fixed, another one would be taken for a further founder.
-        Joins::Again(_) => {
-            A::CONTRACT == Contract::ReplicatedLog
-                || (A::READMITS && settings.members.contains_key(&node))
-        }
-    };
-    let address = own.filter(|_| may_start);
-    let address = address.ok_or(StartError::Members { node, source: None })?;
-    Ok((members, address))
 }
 
 fn draw() -> Result<u64, io::Error> {
@@ -525,107 +388,5 @@ impl<M: Wire + Send + 'static> Inbound<M> for Arrivals<M> {
 
     fn unreachable(&self, node: NodeId) {
         self.0.unreachable(node);
-    }
-}
-
-/// Every snapshot's manifest repeats the contexts of all members, and has to fit into one message. The longest
-/// host name with its port takes 259 bytes.
-const CONTEXT_BYTES_MAX: usize = 300;
-
-fn is_context_too_long(change: &MemberChange) -> bool {
-    match change {
-        MemberChange::AddLearner(member) => member.context.len() > CONTEXT_BYTES_MAX,
-        MemberChange::SetContext(_, context) => context.len() > CONTEXT_BYTES_MAX,
-        MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Remove(_) => false,
-    }
-}
-
-/// Released tools announce where a node listens, `0.0.0.0` included: that is accepted, and ignored.
-fn warn_of_address(change: &MemberChange) {
-    let (node, context) = match change {
-        MemberChange::AddLearner(member) => (member.node, &member.context),
-        MemberChange::SetContext(node, context) => (*node, context),
-        MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Remove(_) => return,
-    };
-    let text = String::from_utf8_lossy(context);
-    if let Err(why) = text.parse::<HostAddress>()
-        && !text.is_empty()
-    {
-        tracing::warn!(%node, "the group is told of no address for this node: {why}");
-    }
-}
-
-/// Clients' calls from the network to the service.
-struct Calls {
-    group: GroupId,
-    handle: Handle,
-    watch: runtime::Watch,
-    backups: Option<Arc<Backups>>,
-    #[cfg(feature = "monitor")]
-    durations: monitor::Durations,
-}
-
-// Not generic over the protocol: compiled here, and in no program.
-impl Calls {
-    /// Serves clients from now on.
-    fn serve(self, endpoint: &Endpoint, inspected: &Arc<inspect::Inspected>) {
-        let inspected = Arc::clone(inspected);
-        endpoint.serve(self, move || inspected.text());
-    }
-
-    /// Serves clients of this group of a host from now on.
-    fn serve_group(self, endpoint: &Endpoint, inspected: &Arc<inspect::Inspected>) {
-        let (group, watch) = (self.group, self.watch.clone());
-        let inspected = Arc::clone(inspected);
-        endpoint.serve_group(group, self, move || inspected.text(), watch);
-    }
-}
-
-impl Gateway for Calls {
-    async fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
-        let traced = trace::Traced::begin(self.group, client, sequence, body.len());
-        #[cfg(feature = "monitor")]
-        let began = self.durations.begin();
-        let answer = self.handle.call(client, sequence, body).await;
-        // What another node has to do says nothing about this one.
-        #[cfg(feature = "monitor")]
-        if matches!(answer, Answer::Done(_)) {
-            self.durations.end(began);
-        }
-        if let Some(traced) = traced {
-            traced.end(&self.watch, &answer);
-        }
-        answer
-    }
-
-    async fn manage(&self, what: Manage) -> Answer {
-        if let Manage::Change(changes) = &what
-            && changes.iter().any(is_context_too_long)
-        {
-            return Answer::Refused(Refusal::TooLarge);
-        }
-        if let Manage::Change(changes) = &what {
-            changes.iter().for_each(warn_of_address);
-        }
-        self.handle.manage(what).await
-    }
-
-    async fn keep_backup(&self, from: Index) -> Result<Manifest, String> {
-        let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
-        let kept = backups.map_err(|error| error.to_string())?.keep(from).await;
-        kept.map(|(manifest, _)| manifest)
-            .map_err(|error| error.to_string())
-    }
-
-    async fn read_backup(
-        &self,
-        snapshot: SnapshotId,
-        offset: u64,
-        bytes: u32,
-    ) -> Result<Bytes, String> {
-        let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
-        let backups = backups.map_err(|error| error.to_string())?;
-        let read = backups.read(snapshot, offset, bytes).await;
-        read.map_err(|error| error.to_string())
     }
 }

@@ -10,8 +10,9 @@ use crate::{
     apps::locks::LockPolicy,
     service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service},
     sharded::{Event, Request, placement::Placement},
+    sorted::SortedMap,
 };
-use alloc::{boxed::Box, collections::BTreeMap};
+use alloc::boxed::Box;
 use core::time::Duration;
 
 /// What an answer needs beside the value that it returns, at most.
@@ -58,7 +59,7 @@ pub struct StoreService {
     shards: u16,
     limits: Limits,
     gateway: Gateway,
-    hosted: BTreeMap<NodeId, Hosted>,
+    hosted: SortedMap<NodeId, Hosted>,
     /// None where the machines of the shards are not known.
     manager: Option<Manager>,
     /// The operator's request to hand over what is hosted here.
@@ -75,7 +76,7 @@ impl StoreService {
             shards,
             limits,
             gateway: Gateway::new(shards, limits, boot),
-            hosted: BTreeMap::new(),
+            hosted: SortedMap::new(),
             manager: None,
             handing_over: None,
             #[cfg(feature = "faults")]

@@ -12,10 +12,10 @@ use crate::{
     host_peers::HostPeers,
     node::{
         GROUP, LogProtocol, ReplicaNode, RunningNode, StartError,
-        assembly::Assembly,
+        assembly::{Assembly, Ended},
         draw,
         durability::waiting,
-        founding::{Found, Kept, Said},
+        founding::{self, Found, Kept, Said},
         pulses::RESERVED,
         replica, session_limit,
     },
@@ -27,7 +27,7 @@ use consensus_core::{
     service::{Service, replicated_log::Limits},
     storage::{Recovered, snapshots::SnapshotStore, wal},
 };
-use std::{pin::Pin, sync::Arc};
+use std::sync::Arc;
 
 /// A start that has begun.
 struct Begun {
@@ -46,11 +46,7 @@ struct Claimed {
 }
 
 /// Keeps what is known of a replica that has ended. Until then the host goes on, even if its handle has been dropped.
-async fn follow(
-    ended: Pin<Box<dyn Future<Output = Result<(), String>> + Send>>,
-    inner: Arc<Inner>,
-    group: GroupId,
-) {
+async fn follow(ended: Ended, inner: Arc<Inner>, group: GroupId) {
     let ended = ended.await;
     if let Err(why) = &ended {
         tracing::error!(group = group.0, "a replica has stopped: {why}");
@@ -154,14 +150,17 @@ impl Host {
             // A learner whose group rests finds no leader by itself.
             self.inner.pulses.interrupted(group);
         }
-        let ended = Box::pin(running.running.ended());
-        // Not a task of the endpoint: the end has to be seen when that closes too.
-        tokio::spawn(follow(ended, Arc::clone(&self.inner), group));
+        self.follow(Box::pin(running.running.ended()), group);
         match is_late {
             // The host waits for its end, which begins when it is dropped here.
             true => Err(StartError::ShuttingDown { group }),
             false => Ok(running),
         }
+    }
+
+    fn follow(&self, ended: Ended, group: GroupId) {
+        // Not a task of the endpoint: the end has to be seen when that closes too.
+        tokio::spawn(follow(ended, Arc::clone(&self.inner), group));
     }
 
     /// Takes a group for a start. A replica that has just ended is no obstacle, even if its entry does not say so yet.
@@ -269,7 +268,11 @@ impl Host {
                 joined: joins,
                 others: founding_disks,
             };
-            let judged = founding.judge::<A>(&said, &settings.protocol, &found)?;
+            let judged = founding.judge(
+                &said,
+                &|said, found| founding::founders::<A>(said, &settings.protocol, found),
+                &found,
+            )?;
             let named = judged.as_ref().map(|judged| &judged.disks);
             founding_disks = named.unwrap_or(founding.disks()).clone();
             if let Some(judged) = judged {
@@ -290,11 +293,10 @@ impl Host {
         let opened = inner.disk.with(|disk| disk.group(group));
         let (disk, reports) = opened.ok_or(StartError::ShuttingDown { group })?;
         let inbox = runtime::inbox::<A::Message>(&reports, &options);
-        let replica = Assembly::<A> {
+        let replica = Assembly {
             group,
             disk_id: identity(inner.disk_id, removed),
             members,
-            protocol: settings.protocol,
             options,
             records,
             durable: last,
@@ -317,7 +319,13 @@ impl Host {
                 has_joined: endpoint.joined_later().into(),
             };
             let transport = endpoint.peers::<A::Message>(group, limit.admit(arrivals));
-            replica.run(place, inbox, Box::new(transport), service)
+            replica.run(
+                settings.protocol,
+                place,
+                inbox,
+                Box::new(transport),
+                service,
+            )
         } else {
             let arrivals = AddressedArrivals {
                 inbox: inbox.clone(),
@@ -327,7 +335,13 @@ impl Host {
                 peers: HostPeers::new(endpoint.peers(group, limit.admit(arrivals))),
                 names: Arc::clone(&names),
             };
-            replica.run(place, inbox, Box::new(transport), service)
+            replica.run(
+                settings.protocol,
+                place,
+                inbox,
+                Box::new(transport),
+                service,
+            )
         };
         if let Ok((running, _)) = &started {
             names.follow(running.running.group());

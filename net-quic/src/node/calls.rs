@@ -1,0 +1,116 @@
+//! The clients' side of a replica: their calls, operators' commands and backups.
+
+#[cfg(feature = "monitor")]
+use super::monitor;
+use super::{backup::Backups, inspect, trace};
+use crate::{Endpoint, Gateway, HostAddress, backup::BackupError};
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, GroupId, Index, Sequence,
+    contract::replicated_log::{Manifest, MemberChange, SnapshotId},
+    runtime::{self, Handle},
+    service::{Answer, Manage, Refusal},
+};
+use std::sync::Arc;
+
+/// Every snapshot's manifest repeats the contexts of all members, and has to fit into one message. The longest
+/// host name with its port takes 259 bytes.
+const CONTEXT_BYTES_MAX: usize = 300;
+
+fn is_context_too_long(change: &MemberChange) -> bool {
+    match change {
+        MemberChange::AddLearner(member) => member.context.len() > CONTEXT_BYTES_MAX,
+        MemberChange::SetContext(_, context) => context.len() > CONTEXT_BYTES_MAX,
+        MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Remove(_) => false,
+    }
+}
+
+/// Released tools announce where a node listens, `0.0.0.0` included: that is accepted, and ignored.
+fn warn_of_address(change: &MemberChange) {
+    let (node, context) = match change {
+        MemberChange::AddLearner(member) => (member.node, &member.context),
+        MemberChange::SetContext(node, context) => (*node, context),
+        MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Remove(_) => return,
+    };
+    let text = String::from_utf8_lossy(context);
+    if let Err(why) = text.parse::<HostAddress>()
+        && !text.is_empty()
+    {
+        tracing::warn!(%node, "the group is told of no address for this node: {why}");
+    }
+}
+
+/// Clients' calls from the network to the service.
+pub(super) struct Calls {
+    pub(super) group: GroupId,
+    pub(super) handle: Handle,
+    pub(super) watch: runtime::Watch,
+    pub(super) backups: Option<Arc<Backups>>,
+    #[cfg(feature = "monitor")]
+    pub(super) durations: monitor::Durations,
+}
+
+// Not generic over the protocol: compiled here, and in no program.
+impl Calls {
+    /// Serves clients from now on.
+    pub(super) fn serve(self, endpoint: &Endpoint, inspected: &Arc<inspect::Inspected>) {
+        let inspected = Arc::clone(inspected);
+        endpoint.serve(self, move || inspected.text());
+    }
+
+    /// Serves clients of this group of a host from now on.
+    pub(super) fn serve_group(self, endpoint: &Endpoint, inspected: &Arc<inspect::Inspected>) {
+        let (group, watch) = (self.group, self.watch.clone());
+        let inspected = Arc::clone(inspected);
+        endpoint.serve_group(group, self, move || inspected.text(), watch);
+    }
+}
+
+impl Gateway for Calls {
+    async fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
+        let traced = trace::Traced::begin(self.group, client, sequence, body.len());
+        #[cfg(feature = "monitor")]
+        let began = self.durations.begin();
+        let answer = self.handle.call(client, sequence, body).await;
+        // What another node has to do says nothing about this one.
+        #[cfg(feature = "monitor")]
+        if matches!(answer, Answer::Done(_)) {
+            self.durations.end(began);
+        }
+        if let Some(traced) = traced {
+            traced.end(&self.watch, &answer);
+        }
+        answer
+    }
+
+    async fn manage(&self, what: Manage) -> Answer {
+        if let Manage::Change(changes) = &what
+            && changes.iter().any(is_context_too_long)
+        {
+            return Answer::Refused(Refusal::TooLarge);
+        }
+        if let Manage::Change(changes) = &what {
+            changes.iter().for_each(warn_of_address);
+        }
+        self.handle.manage(what).await
+    }
+
+    async fn keep_backup(&self, from: Index) -> Result<Manifest, String> {
+        let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
+        let kept = backups.map_err(|error| error.to_string())?.keep(from).await;
+        kept.map(|(manifest, _)| manifest)
+            .map_err(|error| error.to_string())
+    }
+
+    async fn read_backup(
+        &self,
+        snapshot: SnapshotId,
+        offset: u64,
+        bytes: u32,
+    ) -> Result<Bytes, String> {
+        let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
+        let backups = backups.map_err(|error| error.to_string())?;
+        let read = backups.read(snapshot, offset, bytes).await;
+        read.map_err(|error| error.to_string())
+    }
+}
