@@ -68,6 +68,12 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
+        // Warnings only: every group would say who leads it. The node goes on when its terminal is closed.
+        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+        log.with_max_level(tracing::Level::WARN)
+            .with_ansi(false)
+            .log_internal_errors(false)
+            .init();
         let settings = cluster.host_settings(NodeId(number.parse()?))?;
         let (host, limits) = (cluster.start_host(settings).await?, cluster.log_limits());
         // Whatever ends one group, such as a command at which its application panics, leaves the others serving. A disk

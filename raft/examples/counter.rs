@@ -64,6 +64,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
+        // What the node has to say, such as who leads. It goes on when its terminal is closed.
+        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+        log.with_ansi(false).log_internal_errors(false).init();
         let (node, state) = (NodeId(number.parse()?), Counter::default());
         let mut node = site.start::<Raft, _>(node, state).await?;
         return Ok(node.wait().await?);

@@ -53,6 +53,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if let ("run", [node]) = (&**command, words) {
+        // What the node has to say, such as who leads. It goes on when its terminal is closed.
+        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+        log.with_ansi(false).log_internal_errors(false).init();
         let settings = cluster.settings::<Machine>(NodeId(node.parse()?))?;
         let mut node = node::start(settings).await?;
         cluster.keep_renewed(&node);

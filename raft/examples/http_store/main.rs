@@ -242,6 +242,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if run != "run" {
         return Err(format!("there is no command `{run}`").into());
     }
+    // What the node has to say, such as who leads. It goes on when its terminal is closed.
+    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+    log.with_ansi(false).log_internal_errors(false).init();
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     let node = NodeId(node.parse()?);

@@ -12,9 +12,9 @@ use net_quic::{
 use raft::Raft;
 use std::{
     fs::{self, File},
-    io::Read as _,
+    io,
     process::{Command, Stdio},
-    thread::sleep,
+    thread::{self, sleep},
     time::{Duration, Instant},
 };
 
@@ -29,6 +29,9 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]);
     shell.arg(node.get_program()).args(node.get_args());
     let mut failing = shell.stderr(Stdio::piped()).spawn().unwrap();
+    // A node whose log nobody reads would wait.
+    let stderr = failing.stderr.take().unwrap();
+    let message = thread::spawn(|| io::read_to_string(stderr).unwrap());
     nodes.run(NodeId(2));
     // Of two nodes both are needed, so node 1 has started its last group.
     let began = Instant::now();
@@ -52,9 +55,7 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     }
     let _ = failing.kill();
     assert_eq!(failing.wait().unwrap().code(), Some(1));
-    let mut message = String::new();
-    let mut stderr = failing.stderr.take().unwrap();
-    stderr.read_to_string(&mut message).unwrap();
+    let message = message.join().unwrap();
     assert!(message.contains("has ended: write of"), "{message}");
 }
 

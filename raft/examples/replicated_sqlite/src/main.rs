@@ -57,6 +57,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     match command {
         ["run", node, bytes @ ..] => {
+            // What the node has to say, such as who leads. It goes on when its terminal is closed.
+            let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+            log.with_ansi(false).log_internal_errors(false).init();
             let node = NodeId(node.parse()?);
             let cluster = match bytes {
                 [bytes] => cluster.with_snapshot_every(bytes.parse()?),
