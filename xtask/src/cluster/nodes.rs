@@ -68,6 +68,19 @@ pub(crate) struct Nodes {
     away: Duration,
 }
 
+/// A node that has started, and does not know the others yet.
+pub(crate) struct Listening {
+    child: Child,
+    place: NodeAddress,
+}
+
+impl Listening {
+    async fn of(mut child: Child) -> anyhow::Result<Self> {
+        let place = child.ready(READY_WITHIN).await?;
+        Ok(Self { child, place })
+    }
+}
+
 impl Nodes {
     /// Starts the nodes of a plan, and waits until every one of them listens and knows its peers.
     ///
@@ -362,12 +375,25 @@ impl Nodes {
     /// # Errors
     /// When it runs already, or does not start.
     pub(crate) async fn restart(&mut self, node: NodeId) -> anyhow::Result<()> {
+        let listening = self.begin_again(node).await?;
+        self.admit(listening.await?).await.map(drop)
+    }
+
+    /// The first half of a [restart](Self::restart). The future ends when the node has read its log; then
+    /// [`admit`](Self::admit) it.
+    ///
+    /// # Errors
+    /// When it runs already, or its program does not start.
+    pub(crate) async fn begin_again(
+        &mut self,
+        node: NodeId,
+    ) -> anyhow::Result<impl Future<Output = anyhow::Result<Listening>> + use<>> {
         if self.children.contains_key(&node) {
             return Err(anyhow!("node {node} runs already"));
         }
         let mut config = self.config(node)?;
         config.listen = self.addresses[&node];
-        self.launch(&config).await
+        Ok(Listening::of(self.begin(config, None).await?))
     }
 
     fn config(&self, node: NodeId) -> anyhow::Result<Config> {
@@ -427,9 +453,19 @@ impl Nodes {
 
     /// Starts a node while others run.
     async fn launch(&mut self, config: &Config) -> anyhow::Result<()> {
-        let node = NodeId(config.node);
-        let mut child = self.begin(config.clone(), None).await?;
-        let place = child.ready(READY_WITHIN).await?;
+        let child = self.begin(config.clone(), None).await?;
+        self.admit(Listening::of(child).await?).await.map(drop)
+    }
+
+    /// Sends a node the addresses of the others. Returns which one it is.
+    ///
+    /// # Errors
+    /// When it has ended meanwhile.
+    pub(crate) async fn admit(
+        &mut self,
+        Listening { mut child, place }: Listening,
+    ) -> anyhow::Result<NodeId> {
+        let node = NodeId(place.node);
         self.addresses.insert(node, place.address);
         self.operator().set_address(node, place.address);
         let places: Vec<_> = self
@@ -442,7 +478,7 @@ impl Nodes {
             .collect();
         child.introduce(&places).await?;
         self.children.insert(node, child);
-        Ok(())
+        Ok(node)
     }
 
     /// Sends a signal.

@@ -77,6 +77,21 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
 }
 
 #[test]
+fn transactions_over_shards_outlive_a_fault_in_every_second() {
+    let folder = Folder::new("shards-faults");
+    let line = format!(
+        "cluster --algorithm twophase --shards 4 --duration 4 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
+         --fault kill:1@500ms+300ms --fault powerloss@1500ms+100ms --fault isolate:2@2500ms+500ms --json --out {}",
+        folder.text()
+    );
+    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let run = run_over_four_shards(&output);
+    assert_eq!(run["check"]["ok"], true, "{run}");
+    let reasons = run["verdict"]["reasons"].to_string();
+    assert!(!reasons.contains("unchecked"), "{reasons}");
+}
+
+#[test]
 fn shards_are_simulated_for_two_phase_commit_alone() {
     let sim = |line: &str| xtask(&line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");

@@ -131,6 +131,7 @@ impl FaultInjector {
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
+        let mut ended = Vec::new();
         for node in targets {
             nodes.reap();
             match nodes.alive().contains(node) {
@@ -145,10 +146,10 @@ impl FaultInjector {
                 false if matches!(spec.fault, Fault::Eio(_)) && nodes.fell(*node).is_none() => {
                     self.never_struck(fault, &format!("node {node} was stopped before"));
                 }
-                false => self.restart(&[*node], nodes).await?,
+                false => ended.push(*node),
             }
         }
-        Ok(())
+        self.restart(&ended, nodes).await
     }
 
     /// Stops nodes, damages their logs, and checks that each refuses to open its log again.

@@ -20,6 +20,7 @@ use consensus_core::{
     fault::{Fault, FaultFamily, FaultSpec, Target},
     sorted::{SortedMap, SortedSet},
 };
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -316,18 +317,36 @@ impl FaultInjector {
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         nodes.reap();
+        let (mut down, mut running) = (Vec::new(), Vec::new());
         for node in dead {
             if self.damaged.contains(node) {
                 disk::refusal(*node, nodes).await?;
                 continue;
             }
             self.slowing.retain(|(_, slowed), _| slowed != node);
-            if nodes.alive().contains(node) {
-                self.ask_about_full_disks(&[*node], nodes).await;
-                nodes.halt(*node).await?;
+            match nodes.alive().contains(node) {
+                true => running.push(*node),
+                false => down.push(*node),
             }
-            nodes.restart(*node).await?;
-            self.resume_faults(*node, nodes).await?;
+        }
+        self.start_together(&down, nodes).await?;
+        for node in running {
+            self.ask_about_full_disks(&[node], nodes).await;
+            nodes.halt(node).await?;
+            self.start_together(&[node], nodes).await?;
+        }
+        Ok(())
+    }
+
+    /// They read their logs at the same time. In turn, an outage would be measured as the sum of their starts.
+    async fn start_together(&mut self, down: &[NodeId], nodes: &mut Nodes) -> anyhow::Result<()> {
+        let mut starting = FuturesUnordered::new();
+        for node in down {
+            starting.push(nodes.begin_again(*node).await?);
+        }
+        while let Some(listening) = starting.next().await {
+            let node = nodes.admit(listening?).await?;
+            self.resume_faults(node, nodes).await?;
         }
         Ok(())
     }
