@@ -8,10 +8,12 @@ use crate::{
 };
 use bytes::Bytes;
 use consensus_core::{
+    Wire as _,
     kv::{self, Operation, Outcome},
     service::Refusal,
+    sharded::store::{self, Step},
 };
-use net_quic::{CallError, SessionError};
+use net_quic::{CallError, Client, SessionError};
 use std::time::Duration;
 
 /// Longer than any election with the default time-outs.
@@ -23,43 +25,78 @@ const DONE_WITHIN: Duration = Duration::from_secs(10);
 /// A refusal when the cluster does not do it.
 pub(crate) fn kv(flags: &KvFlags) -> anyhow::Result<u8> {
     let key = Bytes::copy_from_slice(flags.key.as_bytes());
-    let operation = match &flags.value {
-        Some(value) => Operation::Put {
-            key,
-            value: Bytes::copy_from_slice(value.as_bytes()),
-        },
-        None => Operation::Get { key },
-    };
+    let value = flags.value.clone().map(Bytes::from);
     let result = reach::run(async {
         let config = Config::read(&flags.reach.config)?;
-        let place = place_of(flags.key.as_bytes(), config.groups as usize);
+        let place = place_of(&key, config.groups as usize);
         let group = config.group_ids().nth(place).unwrap_or_default();
         let client = reach::client(&flags.reach)?.group(group);
-        if flags.value.is_none() {
-            // Nodes whose disks are full open no session.
-            let read = client.read(kv::encode(&operation), DONE_WITHIN).await;
-            return read.map_err(|error| unanswered(error, false));
+        match config.shards {
+            None => of_one_log(&client, key, value).await,
+            Some(_) => of_shards(&client, key, value).await,
         }
-        let session = client.session(DONE_WITHIN).await;
-        let mut session = session.map_err(|error| unanswered(error, false))?;
-        let called = session.call(kv::encode(&operation)).await;
-        called.map_err(|error| unanswered(error, true))
     })?;
-    match consensus_core::Wire::decode(result).map_err(refused)? {
-        Outcome::Value { version, .. } if version.0 == 0 => {
+    match result {
+        Done::Read(None) => {
             crate::output::eshowln!("problem: `{}` has no value", flags.key);
-            Ok(FAILED)
+            return Ok(FAILED);
         }
-        Outcome::Value { value, .. } => {
-            crate::output::showln!("{}", String::from_utf8_lossy(&value));
-            Ok(DONE)
+        Done::Read(Some(value)) => crate::output::showln!("{}", String::from_utf8_lossy(&value)),
+        Done::Written(name) => crate::output::showln!("written as {name}"),
+    }
+    Ok(DONE)
+}
+
+/// What the cluster has done.
+enum Done {
+    Read(Option<Bytes>),
+    /// By this entry or transaction.
+    Written(String),
+}
+
+async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<Done> {
+    let result = match value {
+        Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
+        None => {
+            // Nodes whose disks are full open no session.
+            let read = client.read(kv::encode(&Operation::Get { key }), DONE_WITHIN);
+            read.await.map_err(|error| unanswered(error, false))?
         }
-        Outcome::Written { position, .. } => {
-            crate::output::showln!("written as entry {position}");
-            Ok(DONE)
-        }
+    };
+    match Outcome::decode(result).map_err(refused)? {
+        Outcome::Value { version, value, .. } => Ok(Done::Read((version.0 > 0).then_some(value))),
+        Outcome::Written { position, .. } => Ok(Done::Written(format!("entry {position}"))),
         other => Err(refusal(format!("an unexpected result: {other:?}"))),
     }
+}
+
+async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<Done> {
+    let writes = value.is_some();
+    let operation = match value {
+        Some(value) => store::Operation::Transact {
+            steps: vec![Step::Put { key, value }],
+        },
+        None => store::Operation::Read { keys: vec![key] },
+    };
+    let result = call(client, kv::encode(&operation), writes).await?;
+    match store::Outcome::decode(result).map_err(refused)? {
+        store::Outcome::Values { mut items } => {
+            Ok(Done::Read(items.pop().and_then(|item| item.value)))
+        }
+        store::Outcome::Committed { transaction } => {
+            Ok(Done::Written(format!("transaction {transaction}")))
+        }
+        store::Outcome::Refused { reason } => {
+            Err(refusal(format!("refused: {}", reason.escape_ascii())))
+        }
+    }
+}
+
+async fn call(client: &Client, body: Bytes, writes: bool) -> anyhow::Result<Bytes> {
+    let session = client.session(DONE_WITHIN).await;
+    let mut session = session.map_err(|error| unanswered(error, false))?;
+    let called = session.call(body).await;
+    called.map_err(|error| unanswered(error, writes))
 }
 
 /// The errors of a session are for programs, which can ask again in it.
@@ -75,6 +112,11 @@ fn unanswered(error: SessionError, has_written: bool) -> anyhow::Error {
         SessionError::Unreachable(
             error @ (CallError::Unreachable { .. } | CallError::UnknownNode(_)),
         ) => error.to_string(),
+        SessionError::Refused(Refusal::Malformed) => {
+            return refusal(
+                "these nodes keep no keys: `kv` is for paxos, multipaxos, raft and nodes with shards",
+            );
+        }
         error => return refused(error),
     };
     refusal(format!("{why}: `inspect` shows whether a node leads"))

@@ -133,13 +133,19 @@ impl Cluster {
 
     /// The same with several groups on each node.
     pub(crate) fn found_groups(folder: &Folder, groups: u32) -> Self {
+        Self::found_with(folder, "raft", &format!("groups = {groups}"))
+    }
+
+    /// Three nodes whose files begin with `line`.
+    pub(crate) fn found_with(folder: &Folder, algorithm: &str, line: &str) -> Self {
         let places = places(3);
-        folder.ended(0, &["found", "old", "--at", &listed(&places)]);
+        let at = listed(&places);
+        folder.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
         let dir = folder.0.join("old");
         for node in 1..=3 {
             let file = dir.join(format!("node-{node}.toml"));
             let text = fs::read_to_string(&file).unwrap();
-            fs::write(&file, format!("groups = {groups}\n{text}")).unwrap();
+            fs::write(&file, format!("{line}\n{text}")).unwrap();
         }
         Self::start(dir, places)
     }

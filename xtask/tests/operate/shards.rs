@@ -1,6 +1,6 @@
 //! Nodes with replicated shards: each of them may lose its disk.
 
-use super::cluster::{Cluster, Folder, PATIENCE, listed, places, until_all};
+use super::cluster::{Cluster, Folder, PATIENCE, until_all};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire as _, kv,
@@ -11,19 +11,6 @@ use net_quic::Client;
 use std::{fs, time::Duration};
 
 const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
-
-fn found(folder: &Folder) -> Cluster {
-    let places = places(3);
-    let at = listed(&places);
-    folder.ended(0, &["found", "old", "--at", &at, "--algorithm", "twophase"]);
-    let dir = folder.0.join("old");
-    for node in 1..=3 {
-        let file = dir.join(format!("node-{node}.toml"));
-        let text = fs::read_to_string(&file).unwrap();
-        fs::write(&file, format!("shards = 4\n{text}")).unwrap();
-    }
-    Cluster::start(dir, places)
-}
 
 /// A call without a session, which the shards know by the machine that it was made at.
 async fn call(client: &Client, node: u16, operation: &Operation) -> Outcome {
@@ -51,7 +38,7 @@ async fn pay(client: &Client, node: u16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_outlives_all_disks_that_it_was_written_to() {
     let folder = Folder::new("shards-rejoin");
-    let mut cluster = found(&folder);
+    let mut cluster = Cluster::found_with(&folder, "twophase", "shards = 4");
     until_all(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
@@ -92,4 +79,23 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
     };
     let values: Vec<_> = items.into_iter().map(|item| item.value).collect();
     assert_eq!(values, vec![Some(Bytes::from("6")); ACCOUNTS.len()]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_writes_and_reads_a_key() {
+    let folder = Folder::new("shards-kv");
+    let cluster = Cluster::found_with(&folder, "twophase", "shards = 4");
+    until_all(&cluster, "knows leaders", |status| {
+        !status["leader"].is_null()
+    })
+    .await;
+    let kv = |status, words: &[&str]| {
+        folder.ended(
+            status,
+            &[&["kv", "--config", "old/node-1.toml"], words].concat(),
+        )
+    };
+    assert!(kv(1, &["colour"]).contains("`colour` has no value"));
+    assert!(kv(0, &["colour", "blue"]).contains("written as transaction "));
+    assert!(kv(0, &["colour"]).contains("blue"));
 }
