@@ -11,7 +11,7 @@ use bench::{
 };
 use std::{env, path::Path, time::Duration};
 
-const WARMUP: Duration = Duration::from_millis(500);
+const WARMUP: Duration = Duration::from_millis(250);
 const MEASURED: Duration = Duration::from_secs(1);
 
 /// Whether the command was given without any flag, and `parent` has no report yet.
