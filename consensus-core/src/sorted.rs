@@ -316,6 +316,11 @@ impl<K> SortedSet<K> {
         self.keys.is_empty()
     }
 
+    /// Removes all keys.
+    pub fn clear(&mut self) {
+        self.keys.clear();
+    }
+
     /// All elements, in order.
     pub fn iter(&self) -> Keys<'_, K> {
         Keys(self.keys.iter())

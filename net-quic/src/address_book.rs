@@ -4,14 +4,13 @@ mod other_groups;
 
 use crate::{host::HostAddress, peer::device};
 use consensus_core::{
-    DiskId, GroupId, Index, NodeId, contract::replicated_log::Member, service::Group,
+    DiskId, GroupId, Index, NodeId,
+    contract::replicated_log::Member,
+    service::Group,
+    sorted::{SortedMap, SortedSet},
 };
 use other_groups::{OtherGroups, Said};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 /// A member at `address`, for [`AddLearner`]: its context is how every node finds it.
 ///
@@ -140,7 +139,7 @@ impl AddressBook {
     /// that can send it what it lacks.
     ///
     /// What other groups need is added to that.
-    pub(crate) fn all(&self, me: NodeId) -> BTreeMap<NodeId, Whereabouts> {
+    pub(crate) fn all(&self, me: NodeId) -> SortedMap<NodeId, Whereabouts> {
         let mut all = self.of_group(me);
         if self.is_host {
             // Other groups may know the node by another disk.
@@ -159,8 +158,8 @@ impl AddressBook {
         all
     }
 
-    fn of_group(&self, me: NodeId) -> BTreeMap<NodeId, Whereabouts> {
-        let mut all = BTreeMap::<NodeId, Whereabouts>::new();
+    fn of_group(&self, me: NodeId) -> SortedMap<NodeId, Whereabouts> {
+        let mut all = SortedMap::<NodeId, Whereabouts>::new();
         let newest = self.group.iter().chain(&self.settled);
         for group in newest {
             let members = &group.members;
@@ -202,7 +201,7 @@ impl AddressBook {
         let all = self.all(me).into_iter();
         let group = self.group.as_ref();
         let is_member = |node| group.is_none_or(|group| group.member(node).is_some());
-        let others: BTreeSet<_> = self.others.said().map(|(node, _)| *node).collect();
+        let others: SortedSet<_> = self.others.said().map(|(node, _)| *node).collect();
         let members = all.filter(|(node, _)| is_member(*node) || others.contains(node));
         members.map(|(node, at)| (node, at.addresses)).collect()
     }

@@ -3,7 +3,7 @@
 use crate::client_connection::ClientConnection;
 use crate::group_view::GroupView;
 use crate::host::{AddressError, HostAddress};
-use consensus_core::{Epoch, GroupId, Index, NodeId};
+use consensus_core::{Epoch, GroupId, Index, NodeId, sorted::SortedMap};
 use std::{
     collections::BTreeMap,
     ops::RangeInclusive,
@@ -18,7 +18,7 @@ use tokio::{
 /// Nodes and their leaders, as far as a client knows.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    nodes: RwLock<BTreeMap<NodeId, Arc<KnownNode>>>,
+    nodes: RwLock<SortedMap<NodeId, Arc<KnownNode>>>,
     /// The leaders of the groups that this program has named, and that of the first group.
     leaders: Mutex<BTreeMap<GroupId, Arc<Leader>>>,
     /// The log entry of the newest known membership, and the epoch of the node that reported it.
@@ -258,7 +258,7 @@ impl KnownNode {
 }
 
 impl Directory {
-    pub(crate) fn nodes(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Arc<KnownNode>>> {
+    pub(crate) fn nodes(&self) -> RwLockReadGuard<'_, SortedMap<NodeId, Arc<KnownNode>>> {
         self.nodes.read().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -4,11 +4,11 @@ use crate::emulated::Emulated;
 use crate::error::LinkError;
 use crate::host::canonical;
 use consensus_core::NodeId;
+use consensus_core::sorted::{SortedMap, SortedSet};
 use quinn::AsyncUdpSocket;
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64;
 use std::{
-    collections::{BTreeMap, BTreeSet},
     fmt,
     net::SocketAddr,
     sync::{
@@ -56,12 +56,12 @@ struct Quality {
 
 struct Rules {
     chance: Pcg64,
-    nodes: BTreeMap<SocketAddr, NodeId>,
+    nodes: SortedMap<SocketAddr, NodeId>,
     all: Quality,
     clients: Quality,
-    each: BTreeMap<NodeId, Quality>,
-    cut_out: BTreeSet<NodeId>,
-    cut_in: BTreeSet<NodeId>,
+    each: SortedMap<NodeId, Quality>,
+    cut_out: SortedSet<NodeId>,
+    cut_in: SortedSet<NodeId>,
     is_deaf: bool,
     is_mute: bool,
 }
@@ -96,12 +96,12 @@ impl LinkControl {
     pub fn new(seed: u64) -> Self {
         let rules = Rules {
             chance: Pcg64::seed_from_u64(seed),
-            nodes: BTreeMap::new(),
+            nodes: SortedMap::new(),
             all: Quality::default(),
             clients: Quality::default(),
-            each: BTreeMap::new(),
-            cut_out: BTreeSet::new(),
-            cut_in: BTreeSet::new(),
+            each: SortedMap::new(),
+            cut_out: SortedSet::new(),
+            cut_in: SortedSet::new(),
             is_deaf: false,
             is_mute: false,
         };
@@ -376,7 +376,7 @@ mod tests {
     fn links() -> (LinkControl, SocketAddr, SocketAddr) {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let link = LinkControl::new(7);
-        link.set_members(BTreeMap::from([
+        link.set_members(SortedMap::from([
             (NodeId(2), address(2)),
             (NodeId(3), address(3)),
         ]));

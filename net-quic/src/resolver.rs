@@ -1,8 +1,8 @@
 //! Host name resolution, each time that a connection is made.
 
 use crate::host::HostAddress;
+use consensus_core::sorted::SortedMap;
 use std::{
-    collections::BTreeMap,
     fmt, io,
     net::SocketAddr,
     pin::Pin,
@@ -44,7 +44,7 @@ impl Resolver for SystemResolver {
 /// Host names and what they were last resolved to.
 pub(crate) struct HostNames {
     resolver: RwLock<Arc<dyn Resolver>>,
-    names: Mutex<BTreeMap<HostAddress, Name>>,
+    names: Mutex<SortedMap<HostAddress, Name>>,
 }
 
 /// One name.
@@ -87,7 +87,7 @@ impl HostNames {
         *place.write().unwrap_or_else(PoisonError::into_inner) = resolver;
     }
 
-    fn names(&self) -> MutexGuard<'_, BTreeMap<HostAddress, Name>> {
+    fn names(&self) -> MutexGuard<'_, SortedMap<HostAddress, Name>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -18,7 +18,7 @@ use crate::server::Serve;
 use crate::snapshots::SnapshotTransfers;
 use crate::stats::{Counter, Stats};
 use crate::{connection, dial};
-use consensus_core::{DiskId, Epoch, GroupId, Index, NodeId, service::Group};
+use consensus_core::{DiskId, Epoch, GroupId, Index, NodeId, service::Group, sorted::SortedMap};
 use rand::RngExt;
 use rand_pcg::Pcg64;
 use std::{
@@ -264,7 +264,7 @@ impl Shared {
     }
 
     /// Passes the addresses of the nodes to the emulated links.
-    fn show_link(&self, places: &BTreeMap<NodeId, Whereabouts>) {
+    fn show_link(&self, places: &SortedMap<NodeId, Whereabouts>) {
         let Some(link) = &self.link else { return };
         let addresses = places.iter().flat_map(|(node, place)| {
             let known = self.names.known(&place.addresses).into_iter();

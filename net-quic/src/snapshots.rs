@@ -16,10 +16,10 @@ use consensus_core::{
     contract::replicated_log::{Manifest, SnapshotId},
     runtime::SnapshotReports,
     service::SnapshotReport,
+    sorted::SortedMap,
     storage::snapshots::{Incoming, SnapshotStore},
 };
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, TryLockError, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -112,7 +112,7 @@ pub(crate) struct SnapshotTransfers {
 struct State {
     status: SnapshotStatus,
     /// Dropped to end a transfer.
-    sending: BTreeMap<NodeId, (SnapshotId, oneshot::Sender<()>)>,
+    sending: SortedMap<NodeId, (SnapshotId, oneshot::Sender<()>)>,
 }
 
 /// What was offered.

@@ -12,6 +12,7 @@ use crate::{
     check::atomicity::conserved,
     kv::encode,
     service::Answer,
+    sorted::SortedMap,
     wire::Wire,
 };
 use alloc::{collections::BTreeMap, format, string::ToString, vec, vec::Vec};
@@ -57,10 +58,10 @@ pub struct Transfers {
     reads: u64,
     transfers: Vec<Transfer>,
     /// The transfer that a client has under way; none while it requests an audit.
-    pending: BTreeMap<u32, Option<usize>>,
+    pending: SortedMap<u32, Option<usize>>,
     /// The transfer that a client repeats next.
-    again: BTreeMap<u32, usize>,
-    audits: BTreeMap<NodeId, Audit>,
+    again: SortedMap<u32, usize>,
+    audits: SortedMap<NodeId, Audit>,
 }
 
 impl Transfers {
@@ -73,9 +74,9 @@ impl Transfers {
             over_all: chance.within(0..=100),
             reads: chance.within(0..=30),
             transfers: Vec::new(),
-            pending: BTreeMap::new(),
-            again: BTreeMap::new(),
-            audits: BTreeMap::new(),
+            pending: SortedMap::new(),
+            again: SortedMap::new(),
+            audits: SortedMap::new(),
         }
     }
 

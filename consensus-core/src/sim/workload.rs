@@ -7,6 +7,7 @@ use crate::{
     contract::register::Version,
     kv,
     service::{Answer, Refusal},
+    sorted::SortedMap,
 };
 use alloc::{collections::BTreeMap, format, string::ToString, vec::Vec};
 use bytes::Bytes;
@@ -76,7 +77,7 @@ pub struct KeyValue {
     /// The newest version of a key that a client knows.
     versions: BTreeMap<(u32, u64), Version>,
     /// The operation under way of each client, by its place in the history.
-    pending: BTreeMap<u32, usize>,
+    pending: SortedMap<u32, usize>,
     history: Vec<Option<Entry>>,
 }
 
@@ -91,7 +92,7 @@ impl KeyValue {
             swaps: chance.within(0..=90 - writes),
             written: 0,
             versions: BTreeMap::new(),
-            pending: BTreeMap::new(),
+            pending: SortedMap::new(),
             history: Vec::new(),
         }
     }

@@ -10,10 +10,10 @@ use consensus_core::{
     Index,
     contract::replicated_log::{Manifest, SnapshotId},
     runtime::{Runnable, Watch},
+    sorted::SortedMap,
     storage::snapshots::{Backup, Outgoing, SnapshotError},
 };
 use std::{
-    collections::BTreeMap,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -34,7 +34,7 @@ type OpenFile = Arc<Mutex<Outgoing>>;
 pub(super) struct Backups {
     transfers: Arc<SnapshotTransfers>,
     watch: Watch,
-    reading: Arc<Mutex<BTreeMap<SnapshotId, Reading>>>,
+    reading: Arc<Mutex<SortedMap<SnapshotId, Reading>>>,
 }
 
 struct Reading {
@@ -54,7 +54,7 @@ impl Backups {
         }
     }
 
-    fn reading(&self) -> MutexGuard<'_, BTreeMap<SnapshotId, Reading>> {
+    fn reading(&self) -> MutexGuard<'_, SortedMap<SnapshotId, Reading>> {
         self.reading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -8,10 +8,11 @@ use consensus_core::{
     contract::replicated_log::{LogRole, PeerView},
     runtime::{Handle, Runnable, Watch},
     service::{Answer, Group, Manage},
+    sorted::{SortedMap, SortedSet},
 };
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -35,7 +36,7 @@ struct Preference {
     /// A task looks, until the weights are gone.
     is_watched: bool,
     /// Looks in a row at which each other node was fit.
-    fit: BTreeMap<NodeId, u32>,
+    fit: SortedMap<NodeId, u32>,
     /// What this node's log held at the last look.
     last: Index,
     /// How often leadership was handed over from here.
@@ -43,7 +44,7 @@ struct Preference {
     /// Looks in a row at which this node did not lead.
     followed: u32,
     /// Nodes whose disks were full when they were to lead. The others are tried before them.
-    full: BTreeSet<NodeId>,
+    full: SortedSet<NodeId>,
 }
 
 impl Preference {
@@ -68,7 +69,7 @@ impl Preference {
         let needed = STEADY
             .saturating_mul(1 << self.handed.min(10))
             .min(STEADY_MAX);
-        let (mut fit, mut steady) = (BTreeMap::new(), Vec::new());
+        let (mut fit, mut steady) = (SortedMap::new(), Vec::new());
         for peer in voters {
             // A node that has what this one had at the last look keeps up, however much is written.
             let has_caught_up = !peer.snapshot && peer.matched >= before && before > Index::ZERO;

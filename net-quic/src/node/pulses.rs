@@ -5,7 +5,7 @@
 //! heartbeats of all their idle groups.
 
 use crate::{Endpoint, Inbound, Peers};
-use consensus_core::{GroupId, NodeId, codec, runtime::Transport};
+use consensus_core::{GroupId, NodeId, codec, runtime::Transport, sorted::SortedMap};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -54,10 +54,10 @@ enum News {
 
 /// When each node was last heard. One that was reported has no entry until it is heard again.
 #[derive(Clone, Default)]
-struct Heard(Arc<Mutex<BTreeMap<NodeId, Instant>>>);
+struct Heard(Arc<Mutex<SortedMap<NodeId, Instant>>>);
 
 impl Heard {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<NodeId, Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

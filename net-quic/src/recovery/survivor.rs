@@ -10,6 +10,7 @@ use consensus_core::{
     Boot, ClusterId, Index, Lsn, Members, NodeId, Wire as _,
     contract::replicated_log::{History, Manifest},
     runtime::Runnable,
+    sorted::SortedMap,
     storage::{
         founding::{Founders, Founding},
         wal::{self, FileSystem as _, OpenError, RealFileSystem},
@@ -161,7 +162,7 @@ impl Survivor {
             let sessions_max = survivor.sessions_max.as_ref().ok()?.as_ref()?;
             Some((survivor.cluster, *sessions_max))
         });
-        let known: BTreeMap<_, _> = known.collect();
+        let known: SortedMap<_, _> = known.collect();
         for survivor in survivors {
             if let Some(sessions_max) = known.get(&survivor.cluster)
                 && !matches!(survivor.sessions_max, Ok(Some(_)))

@@ -7,10 +7,9 @@
 use super::SnapshotTransfers;
 use crate::Inbound;
 use crate::bulk::{self, BulkError, TransferMessage};
-use consensus_core::{Lsn, NodeId};
+use consensus_core::{Lsn, NodeId, sorted::SortedSet};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{
@@ -59,7 +58,7 @@ pub(super) enum Answer {
 /// The nodes that are not asked again.
 #[derive(Default)]
 pub(super) struct Refusals {
-    pub(super) nodes: BTreeSet<NodeId>,
+    pub(super) nodes: SortedSet<NodeId>,
     /// How many nodes had sent messages by then.
     senders: usize,
     /// One of them does not know the question.
@@ -79,7 +78,7 @@ pub(crate) struct SessionLimit {
     is_open: AtomicBool,
     opened: Notify,
     /// The nodes from which messages came before.
-    senders: Mutex<BTreeSet<NodeId>>,
+    senders: Mutex<SortedSet<NodeId>>,
     heard: Notify,
 }
 
@@ -97,7 +96,7 @@ impl SessionLimit {
             is_known: AtomicBool::new(is_known),
             is_open: AtomicBool::new(is_known),
             opened: Notify::const_new(),
-            senders: Mutex::new(BTreeSet::new()),
+            senders: Mutex::new(SortedSet::new()),
             heard: Notify::const_new(),
         }
     }
@@ -158,7 +157,7 @@ impl SessionLimit {
         }
     }
 
-    fn senders(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+    fn senders(&self) -> MutexGuard<'_, SortedSet<NodeId>> {
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -296,7 +295,8 @@ impl SnapshotTransfers {
         refusals.late += u32::from(!is_complete);
         // With this one they are a majority, without which no group begins.
         let are_enough = asks == Asks::Everyone || 2 * refusals.nodes.len() >= others;
-        if !is_complete || !are_enough || refusals.nodes.is_disjoint(&senders) {
+        let has_refused_sender = refusals.nodes.iter().any(|node| senders.contains(node));
+        if !is_complete || !are_enough || !has_refused_sender {
             return Some(Answer::AskAgain);
         }
         if refusals.is_older {

@@ -3,9 +3,9 @@
 use super::{SnapshotTransfers, limit::answered_within};
 use crate::bulk::{self, BulkError, TransferMessage};
 use crate::peer::Peer;
-use consensus_core::{GroupId, NodeId};
+use consensus_core::{GroupId, NodeId, sorted::SortedMap};
 use futures_util::future::join_all;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The groups of a host share its disk, so an answer to one is good for all, for so long. They may ask by the hundred, and few
@@ -48,9 +48,9 @@ impl SnapshotTransfers {
     pub(crate) async fn ask_room(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
-    ) -> BTreeMap<NodeId, Option<bool>> {
+    ) -> SortedMap<NodeId, Option<bool>> {
         let Some(shared) = self.shared.upgrade() else {
-            return BTreeMap::new();
+            return SortedMap::new();
         };
         let peers = nodes.into_iter();
         let peers: Vec<_> = peers.filter_map(|node| shared.roster.find(node)).collect();

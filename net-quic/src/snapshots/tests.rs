@@ -13,7 +13,7 @@ use consensus_core::{
     storage::wal::RealFileSystem,
 };
 use futures_util::FutureExt as _;
-use std::{path::Path, sync::atomic::AtomicU64};
+use std::{collections::BTreeMap, path::Path, sync::atomic::AtomicU64};
 use tokio::sync::{Notify, mpsc};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);

@@ -11,6 +11,7 @@ use crate::{
     kv::encode,
     service::{Answer, Call, CallId, Refusal, is_too_much},
     sharded::{Request, route::travel},
+    sorted::SortedMap,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -64,7 +65,7 @@ struct Read {
     /// What the last complete round has found, if no key was locked.
     before: Option<Vec<Item>>,
     /// What this round has found so far, by shard.
-    found: BTreeMap<NodeId, (Vec<Item>, bool)>,
+    found: SortedMap<NodeId, (Vec<Item>, bool)>,
     /// How many shards have the keys.
     shards: usize,
     way: Way,
@@ -78,7 +79,7 @@ struct Pending {
     since: Time,
     task: Task,
     /// Questions of this try that are not answered.
-    asked: BTreeMap<u64, NodeId>,
+    asked: SortedMap<u64, NodeId>,
     /// The first of those that were asked last.
     newest: u64,
     /// Whether a question about a transaction has been left without an answer.
@@ -120,8 +121,8 @@ pub(super) struct Out<'a> {
 
 impl Read {
     /// The keys of each shard.
-    fn parts(&self, shards: u16) -> BTreeMap<NodeId, Vec<Bytes>> {
-        let mut parts: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
+    fn parts(&self, shards: u16) -> SortedMap<NodeId, Vec<Bytes>> {
+        let mut parts: SortedMap<NodeId, Vec<Bytes>> = SortedMap::new();
         for key in &self.keys {
             parts
                 .entry(shard_of(key, shards))
@@ -135,7 +136,7 @@ impl Read {
     fn round(&mut self, shards: u16) -> (Vec<Item>, bool) {
         let locked = self.found.values().any(|(_, locked)| *locked);
         let found = core::mem::take(&mut self.found).into_iter();
-        let mut found: BTreeMap<_, _> = found
+        let mut found: SortedMap<_, _> = found
             .map(|(shard, (items, _))| (shard, items.into_iter()))
             .collect();
         let items = self.keys.iter().map(|key| {
@@ -223,7 +224,7 @@ impl Gateway {
             bytes,
             since: now,
             task,
-            asked: BTreeMap::new(),
+            asked: SortedMap::new(),
             newest: 0,
             unsure: false,
             conflicts: 0,

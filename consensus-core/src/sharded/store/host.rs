@@ -231,7 +231,7 @@ impl Hosted {
                 return self.reply(asker, &reply, requests);
             }
         }
-        let mut parts: BTreeMap<NodeId, Vec<Step>> = BTreeMap::new();
+        let mut parts: SortedMap<NodeId, Vec<Step>> = SortedMap::new();
         for step in steps {
             let shard = shard_of(step.key(), self.shards);
             parts.entry(shard).or_default().push(step);

@@ -6,6 +6,7 @@ use crate::snapshots::SnapshotTransfers;
 use consensus_core::{
     GroupId, Lsn, NodeId,
     runtime::{Handle, Watch},
+    sorted::SortedMap,
     storage::Recovered,
 };
 use futures_util::FutureExt as _;
@@ -190,7 +191,7 @@ impl Groups {
     }
 
     /// Where each running replica publishes its status and its counters.
-    pub(super) fn watches(&self) -> BTreeMap<GroupId, Watch> {
+    pub(super) fn watches(&self) -> SortedMap<GroupId, Watch> {
         let all = self.lock();
         let running = all.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;
@@ -201,7 +202,7 @@ impl Groups {
 
     /// What each running replica shows to operators.
     #[cfg(feature = "monitor")]
-    pub(super) fn inspected(&self) -> BTreeMap<GroupId, Arc<Inspected>> {
+    pub(super) fn inspected(&self) -> SortedMap<GroupId, Arc<Inspected>> {
         let all = self.lock();
         let running = all.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;

@@ -12,6 +12,7 @@ use crate::node::{Durability, folder::Folder};
 use consensus_core::{
     GroupId, Lsn,
     runtime::SharedDisk,
+    sorted::SortedMap,
     storage::{Recovered, wal::read_short_groups},
 };
 use std::{
@@ -102,11 +103,11 @@ impl Reclaiming {
 
     /// Asks the replicas. Returns the groups without one whose records are to be copied, with the bytes that these have at
     /// least; none when the host has ended.
-    fn ask(&self) -> Option<BTreeMap<GroupId, usize>> {
+    fn ask(&self) -> Option<SortedMap<GroupId, usize>> {
         self.disk.with(|disk| {
             disk.reclaim();
             let Some(log) = &self.log else {
-                return BTreeMap::new();
+                return SortedMap::new();
             };
             let mut held = self.groups.stopped();
             // What a full disk has not written yet cannot be read.
