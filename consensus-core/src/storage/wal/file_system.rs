@@ -2,7 +2,10 @@
 //! unsynced writes, can implement it.
 
 #[cfg(target_os = "linux")]
-use rustix::{fs::SeekFrom, io::Errno};
+use rustix::{
+    fs::{Advice, SeekFrom},
+    io::Errno,
+};
 use std::{
     boxed::Box,
     fs::{self, File, OpenOptions, TryLockError},
@@ -300,6 +303,10 @@ fn read_data(
             }
             Err(error) => return Err(error.into()),
         };
+        if hole < end {
+            // Pages that were read ahead count as data, and reading those reads further ahead: so all the room would be read.
+            let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
+        }
         let probe = &mut bytes[at as usize..data.min(at + PROBE) as usize];
         file.read_exact_at(probe, at)?;
         if used(probe) > 0 {
@@ -417,6 +424,25 @@ mod tests {
         fs::remove_file(path).expect("it was made just now");
         file.write_all(b"a log").expect("there is room");
         file
+    }
+
+    /// A restart read 64 MiB of zeros, which took a quarter of a second.
+    #[test]
+    fn the_room_behind_a_log_that_is_not_in_memory_is_not_read() -> io::Result<()> {
+        const ROOM: usize = 64 << 20;
+        let mut file = file("room");
+        RealFile(file.try_clone()?).allocate(ROOM as u64)?;
+        file.write_all(&std::vec![1; 1 << 20])?;
+        file.sync_all()?;
+        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
+        let hole = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
+        let read = read_data(&file, ROOM, |to| rustix::fs::seek(&file, to))?;
+        let (bytes, written) = read.expect("the system knows its holes");
+        assert_eq!(
+            (written as u64, used(&bytes[..written])),
+            (hole, 5 + (1 << 20))
+        );
+        Ok(())
     }
 
     /// Fails with `error` after the place has been moved.
