@@ -225,14 +225,15 @@ impl Kept {
         let (mut met, name) = (endpoint.disks_met(), endpoint.founded_later());
         let keeping = endpoint.keeping_disks();
         endpoint.spawn(async move {
-            while met.changed().await.is_ok()
-                && let Ok(permit) = Arc::clone(&keeping).acquire_owned().await
-            {
+            while met.changed().await.is_ok() {
+                let keeping = Arc::clone(&keeping);
                 let disks = met.borrow_and_update().clone();
                 // Waits for the disk.
                 let kept = tokio::task::spawn_blocking(move || {
-                    self.learn(disks);
-                    drop(permit);
+                    // Not after the end, which may have come while all threads were busy.
+                    if let Ok(_permit) = keeping.try_acquire() {
+                        self.learn(disks);
+                    }
                     self
                 });
                 let Ok(kept) = kept.await else { return };
