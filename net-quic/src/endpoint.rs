@@ -540,6 +540,16 @@ impl Endpoint {
         }
     }
 
+    /// The same for one group.
+    pub(crate) fn lose_replica_later(&self, group: GroupId) -> Box<dyn Fn(NodeId) + Send + Sync> {
+        let shared = Arc::downgrade(&self.shared);
+        Box::new(move |node| {
+            if let Some(shared) = shared.upgrade() {
+                shared.lose_replica(node, group);
+            }
+        })
+    }
+
     /// The disk with which a node is connected, for callers that must not keep the endpoint alive.
     pub(crate) fn disks_later(
         &self,

@@ -206,7 +206,9 @@ pub(crate) enum NotTaken {
          (`--rejoin`)"
     )]
     UnknownJoined,
-    #[error("the connection dialled by the lower id goes before")]
+    #[error(
+        "both nodes have dialled, and the connection of the lower id stays: nothing is to be done"
+    )]
     Duplicate,
 }
 

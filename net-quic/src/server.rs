@@ -55,6 +55,9 @@ pub trait Gateway: Send + Sync + 'static {
         std::future::ready(Answer::Refused(Refusal::Unmanaged))
     }
 
+    /// A client asks who leads, as it does when the leader has not answered its call.
+    fn leader_missed(&self) {}
+
     /// Keeps the state for a backup once it has everything up to `from`, and says what it is. Dropped as a call
     /// is.
     fn keep_backup(&self, from: Index) -> impl Future<Output = Result<Manifest, String>> + Send {
@@ -358,7 +361,12 @@ pub(crate) enum Begun {
     Asked(u64, Asked),
 }
 
-fn begin<G>(service: &Service<G>, shared: &Shared, role: Role, request: ClientRequest) -> Begun {
+fn begin<G: Gateway>(
+    service: &Service<G>,
+    shared: &Shared,
+    role: Role,
+    request: ClientRequest,
+) -> Begun {
     let (group, request) = match request {
         ClientRequest::Of { group, request } => (group, *request.0),
         request => (GroupId::default(), request),
@@ -385,10 +393,14 @@ fn begin<G>(service: &Service<G>, shared: &Shared, role: Role, request: ClientRe
             shared.stats.add(Counter::Calls, 1);
             Begun::Asked(id, Asked::Call(client, sequence, body))
         }
-        ClientRequest::Inspect { id } => Begun::Answered(ClientResponse::Text {
-            id,
-            text: (service.inspect)(),
-        }),
+        ClientRequest::Inspect { id } => {
+            // An operator only looks.
+            if role == Role::Client {
+                service.gateway.leader_missed();
+            }
+            let text = (service.inspect)();
+            Begun::Answered(ClientResponse::Text { id, text })
+        }
         ClientRequest::Manage { id, what } if role == Role::Operator => {
             Begun::Asked(id, Asked::Manage(what))
         }

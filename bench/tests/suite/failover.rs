@@ -9,10 +9,13 @@ use crate::support::{
 };
 use bytes::Bytes;
 use consensus_core::{
-    NodeId,
+    ClientId, NodeId, Sequence,
     kv::{self, Operation},
 };
-use net_quic::{LinkControl, node::LogProtocol};
+use net_quic::{
+    LinkControl,
+    node::{LogProtocol, RunningNode},
+};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -75,4 +78,36 @@ async fn a_caller_of_a_raft_group_waits_little_longer_than_the_election() {
 async fn a_caller_of_a_multipaxos_group_waits_little_longer_than_the_election() {
     let options = multipaxos::Options::default();
     a_caller_waits_little_longer_than_the_election::<multipaxos::MultiPaxos>(options).await;
+}
+
+/// The followers of an idle group noticed the death of its leader only after a second, although clients had come to them.
+async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
+    let group = Group::<A>::of_three("woken", options).await;
+    for calls in [true, false] {
+        let all_rest = || group.nodes.values().all(RunningNode::is_resting);
+        until("the group rests", all_rest).await;
+        let follower = group.nodes.values().find(|node| !leads(node)).unwrap();
+        let sent = || follower.counts().messages_sent;
+        let (node, before) = (follower.id(), sent());
+        if calls {
+            let call = group
+                .clients
+                .call_at(node, ClientId(1), Sequence(0), Bytes::new(), TIMEOUT);
+            call.await.unwrap();
+        } else {
+            group.clients.inspect(node, TIMEOUT).await.unwrap();
+        }
+        // Left alone it would rest for a minute.
+        until("it asks its leader", || sent() > before).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_wakes_a_follower_of_raft() {
+    a_client_wakes_a_follower::<raft::Raft>(raft::Options::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_wakes_a_follower_of_multipaxos() {
+    a_client_wakes_a_follower::<multipaxos::MultiPaxos>(multipaxos::Options::default()).await;
 }

@@ -622,6 +622,12 @@ impl Watch {
         self.counters.read()
     }
 
+    /// Whether this node of a replicated log is not [awake](crate::Algorithm::is_awake): see [`start_resting`].
+    #[must_use]
+    pub fn is_resting(&self) -> bool {
+        self.counters.is_resting()
+    }
+
     /// Waits until the node's disk is full; not at all while it is. For ever if the node ends before.
     #[doc(hidden)]
     pub async fn disk_filled(&self) {

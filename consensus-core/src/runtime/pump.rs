@@ -520,7 +520,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             };
             self.timers.set(timer, now + wait);
         }
-        self.stretch.set_awake(|| self.protocol.is_awake());
+        let is_awake = self.protocol.is_awake();
+        self.stretch.set_awake(is_awake);
+        self.counters.set_resting(!is_awake);
     }
 
     fn write(&mut self, now: Time) {

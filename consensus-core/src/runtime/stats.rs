@@ -3,13 +3,17 @@
 use crate::{Lsn, NodeId, Time, contract::replicated_log::LogView};
 use alloc::string::String;
 use core::time::Duration;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
         /// Counts of one node since its start. Each has one writing task.
         #[derive(Debug, Default)]
-        pub(super) struct Counters { $(pub(super) $name: Count),* }
+        pub(super) struct Counters {
+            $(pub(super) $name: Count,)*
+            /// The protocol is not [awake](crate::Algorithm::is_awake).
+            is_resting: AtomicBool,
+        }
 
         /// Counts of one node since its start, as they were at one moment. Subtract an older one
         /// ([`since`](Self::since)) for what happened in between.
@@ -18,6 +22,15 @@ macro_rules! counters {
         pub struct Counts { $($(#[$doc])* pub $name: u64),* }
 
         impl Counters {
+            pub(super) fn is_resting(&self) -> bool {
+                self.is_resting.load(Relaxed)
+            }
+
+            #[inline]
+            pub(super) fn set_resting(&self, is_resting: bool) {
+                self.is_resting.store(is_resting, Relaxed);
+            }
+
             pub(super) fn read(&self) -> Counts {
                 Counts { $($name: self.$name.get()),* }
             }

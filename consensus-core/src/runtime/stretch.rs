@@ -169,9 +169,8 @@ impl Stretch {
 
     /// After each batch: whether the group is awake.
     #[inline]
-    pub(super) fn set_awake(&mut self, is_awake: impl FnOnce() -> bool) {
+    pub(super) fn set_awake(&mut self, is_awake: bool) {
         if let Some(among) = &mut self.among {
-            let is_awake = is_awake();
             among.set_awake(is_awake);
             if !is_awake {
                 self.period_factor = 1.0;
@@ -439,8 +438,8 @@ mod tests {
             assert!(told.is_empty(), "no link is too slow");
             assert_eq!(waits(&stretch).1, crowded.1);
             // After a rest the first heartbeats come soon.
-            stretch.set_awake(|| false);
-            stretch.set_awake(|| true);
+            stretch.set_awake(false);
+            stretch.set_awake(true);
             pass(&mut stretch, &mut now, EVERY, ms(1));
             assert_eq!(waits(&stretch).1, crowded.1.min(ms(100)));
             others.truncate(200);

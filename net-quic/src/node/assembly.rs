@@ -190,6 +190,8 @@ impl Assembly {
             .filter(|_| A::CONTRACT == Contract::ReplicatedLog);
         let backups = backups.map(|transfers| Arc::new(Backups::new(transfers, running.watch())));
         let calls = Calls {
+            node,
+            lose: endpoint.lose_replica_later(self.group),
             group: self.group,
             handle: running.handle().clone(),
             watch: running.watch(),

@@ -6,7 +6,7 @@ use super::{backup::Backups, inspect, trace};
 use crate::{Endpoint, Gateway, HostAddress, backup::BackupError};
 use bytes::Bytes;
 use consensus_core::{
-    ClientId, GroupId, Index, Sequence,
+    ClientId, GroupId, Index, NodeId, Sequence,
     contract::replicated_log::{Manifest, MemberChange, SnapshotId},
     runtime::{self, Handle},
     service::{Answer, Manage, Refusal},
@@ -45,6 +45,9 @@ pub(super) struct Calls {
     pub(super) group: GroupId,
     pub(super) handle: Handle,
     pub(super) watch: runtime::Watch,
+    pub(super) node: NodeId,
+    /// Reports a node to this replica as lost.
+    pub(super) lose: Box<dyn Fn(NodeId) + Send + Sync>,
     pub(super) backups: Option<Arc<Backups>>,
     #[cfg(feature = "monitor")]
     pub(super) durations: monitor::Durations,
@@ -72,6 +75,9 @@ impl Gateway for Calls {
         #[cfg(feature = "monitor")]
         let began = self.durations.begin();
         let answer = self.handle.call(client, sequence, body).await;
+        if matches!(answer, Answer::Refused(Refusal::NotLeader(Some(_)))) {
+            self.leader_missed();
+        }
         // What another node has to do says nothing about this one.
         #[cfg(feature = "monitor")]
         if matches!(answer, Answer::Done(_)) {
@@ -81,6 +87,18 @@ impl Gateway for Calls {
             traced.end(&self.watch, &answer);
         }
         answer
+    }
+
+    /// A follower at rest would notice the leader's death only after a second without signs of life. Once it is awake it waits for an
+    /// election timeout, and a leader that lives answers before.
+    fn leader_missed(&self) {
+        if !self.watch.is_resting() {
+            return;
+        }
+        let (_, leader) = *self.watch.led().borrow();
+        if let Some(leader) = leader.filter(|leader| *leader != self.node) {
+            (self.lose)(leader);
+        }
     }
 
     async fn manage(&self, what: Manage) -> Answer {

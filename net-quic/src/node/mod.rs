@@ -250,6 +250,12 @@ impl<A: Runnable> RunningNode<A> {
         self.running.status()
     }
 
+    /// Whether its group of Raft or Multi-Paxos is idle, and it has stopped its heartbeats and timers.
+    #[must_use]
+    pub fn is_resting(&self) -> bool {
+        self.running.watch().is_resting()
+    }
+
     /// What it has counted so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
