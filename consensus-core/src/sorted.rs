@@ -2,7 +2,7 @@
 //!
 //! Many tables have one entry for each node or shard. A sorted vector keeps them in one piece of memory, and costs
 //! the compiler a fifth of what it spends on another type of `BTreeMap`. Tables that grow with clients, keys,
-//! transactions or groups stay trees, because an insertion here moves all that comes behind it.
+//! transactions or groups stay trees unless they are filled in order, because an insertion here moves all that comes behind it.
 
 use alloc::vec::{self, Vec};
 use core::{borrow::Borrow, fmt, mem, ops::Index, slice};

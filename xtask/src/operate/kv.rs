@@ -114,7 +114,7 @@ fn unanswered(error: SessionError, has_written: bool) -> anyhow::Error {
         ) => error.to_string(),
         SessionError::Refused(Refusal::Malformed) => {
             return refusal(
-                "these nodes keep no keys: `kv` is for paxos, multipaxos, raft and nodes with shards",
+                "the nodes do not understand the operation: `kv` is for paxos, multipaxos, raft and nodes with shards",
             );
         }
         error => return refused(error),
