@@ -133,6 +133,9 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
     assert_eq!(names(&folder(five)), [""; 0]);
     written.await.unwrap();
     assert_eq!(names(&folder(one)), [""; 0], "it was being written");
+    for transfers in writing {
+        blocking(move || transfers.wait_until_written()).await;
+    }
     std::fs::remove_dir_all(dir).unwrap();
 }
 
