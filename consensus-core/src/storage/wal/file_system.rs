@@ -303,7 +303,7 @@ fn read_data(
             }
             Err(error) => return Err(error.into()),
         };
-        if hole < end {
+        if data > at || hole < end {
             // Pages that were read ahead count as data, and reading those reads further ahead: so all the room would be read.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
         }
@@ -442,6 +442,20 @@ mod tests {
             (written as u64, used(&bytes[..written])),
             (hole, 5 + (1 << 20))
         );
+        Ok(())
+    }
+
+    /// The look into its hole was followed by more, and after some starts all of it counted as data.
+    #[test]
+    fn nothing_is_read_ahead_in_a_reserve() -> io::Result<()> {
+        const ROOM: usize = 64 << 20;
+        let file = file("reserve");
+        file.set_len(0)?;
+        RealFile(file.try_clone()?).allocate(ROOM as u64)?;
+        let hole = || rustix::fs::seek(&file, SeekFrom::Hole(0));
+        let before = hole()?;
+        read_data(&file, ROOM, |to| rustix::fs::seek(&file, to))?;
+        assert!(hole()? <= before + PROBE, "{}", hole()?);
         Ok(())
     }
 
