@@ -2,7 +2,7 @@
 //! client: the cost of a commit on this machine.
 
 use crate::{app::Client, recorder::Outcome};
-use consensus_core::{ClusterId, NodeId, runtime::Runnable, service::Answer};
+use consensus_core::{ClusterId, Contract, NodeId, runtime::Runnable, service::Answer};
 use net_quic::{
     ClusterCa, Limits, Role,
     node::{self, Durability, RunningNode, Settings},
@@ -88,7 +88,13 @@ impl<A: Runnable> Quic<A> {
                 if number > 0 {
                     client.advance();
                 }
-                let answer = carry_out(line, client).await;
+                let mut answer = carry_out(line, client).await;
+                // The first leader may not last. A session carries a command out once, however often it is sent.
+                for _ in 1..ATTEMPTS {
+                    if answer == Answer::Unknown && A::CONTRACT == Contract::ReplicatedLog {
+                        answer = ask(line, client).await;
+                    }
+                }
                 // Contracts without sessions refuse to open one.
                 let done = number == 0 || client.outcome(&answer) == Outcome::Done;
                 assert!(done, "{answer:?} though nothing failed");
