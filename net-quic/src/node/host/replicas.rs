@@ -312,20 +312,14 @@ impl Host {
             met: Arc::clone(&inner.disks_met),
         };
         let names = Arc::new(Names::new((node, group), own, !joins, disks));
-        let started = if group == GROUP {
+        let transport: Box<dyn runtime::Transport<A::Message>> = if group == GROUP {
             let arrivals = Offered {
                 inbox: inbox.clone(),
                 names: Arc::clone(&names),
                 has_joined: endpoint.joined_later().into(),
             };
             let transport = endpoint.peers::<A::Message>(group, limit.admit(arrivals));
-            replica.run(
-                settings.protocol,
-                place,
-                inbox,
-                Box::new(transport),
-                service,
-            )
+            Box::new(transport)
         } else {
             let arrivals = AddressedArrivals {
                 inbox: inbox.clone(),
@@ -335,14 +329,9 @@ impl Host {
                 peers: HostPeers::new(endpoint.peers(group, limit.admit(arrivals))),
                 names: Arc::clone(&names),
             };
-            replica.run(
-                settings.protocol,
-                place,
-                inbox,
-                Box::new(transport),
-                service,
-            )
+            Box::new(transport)
         };
+        let started = replica.run(settings.protocol, place, inbox, transport, service);
         if let Ok((running, _)) = &started {
             names.follow(running.running.group());
         }
