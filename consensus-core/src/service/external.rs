@@ -164,7 +164,7 @@ pub enum Told {
         /// All of it.
         transactions: Vec<(Transaction, Vec<NodeId>)>,
     },
-    /// The operator's request was passed on.
+    /// The participant has handled the operator's request. A heuristic decision is on its disk.
     Heard {},
 }
 
@@ -189,6 +189,9 @@ pub struct ExternalService<R> {
     checkpoint_every: usize,
     /// Heuristic decisions that were wrong, with the true outcome, until an operator has seen that.
     damaged: BTreeMap<Transaction, Outcome>,
+    /// Operators' requests that the protocol may not have handled yet. Not among those that are `waiting`, which have a limit:
+    /// such a request may be what ends an overload.
+    unheard: BTreeMap<Token, CallId>,
 }
 
 impl<R: Resource> ExternalService<R> {
@@ -211,6 +214,7 @@ impl<R: Resource> ExternalService<R> {
             done: 0,
             checkpoint_every,
             damaged: BTreeMap::new(),
+            unheard: BTreeMap::new(),
         }
     }
 
@@ -275,8 +279,12 @@ impl<R: Resource> ExternalService<R> {
                 return;
             }
         };
+        // The protocol does not answer these requests. It answers the next one, once what it has written before is on disk.
+        // An earlier answer would promise a decision that a crash, or the true outcome, can still undo.
+        let token = self.waiting.new_token();
+        self.unheard.insert(token, id);
         out.requests.push(request);
-        out.answer(id, Answer::Done(encode(&Told::Heard {})));
+        out.requests.push(Request::ListInDoubt { token });
     }
 
     /// The transactions at which an operator has to look.
@@ -367,6 +375,9 @@ where
                 token,
                 transactions,
             } => {
+                if let Some(id) = self.unheard.remove(&token) {
+                    return out.answer(id, Answer::Done(encode(&Told::Heard {})));
+                }
                 let mut transactions = transactions;
                 let to_settle = self.to_settle().into_iter();
                 transactions.extend(to_settle.map(|transaction| (transaction, Vec::new())));
@@ -402,6 +413,7 @@ where
     /// Aborts the transaction unless it is decided already: its client no longer waits, so its locks should
     /// not be held either.
     fn abandon(&mut self, _now: Time, id: CallId, out: &mut Outbox<P>) {
+        self.unheard.retain(|_, call| *call != id);
         if let Some(transaction) = self.waiting.leave(id) {
             out.requests.push(Request::Abort { transaction });
         }

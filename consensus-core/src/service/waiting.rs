@@ -39,11 +39,16 @@ impl Waiting {
         if is_too_much(bytes, self.bytes) || self.calls.len() >= self.limit {
             return None;
         }
-        self.next_token += 1;
-        let token = Token(self.next_token);
+        let token = self.new_token();
         self.calls.insert(token, (id, bytes));
         self.bytes += bytes;
         Some(token)
+    }
+
+    /// A token that no call has had.
+    pub(super) const fn new_token(&mut self) -> Token {
+        self.next_token += 1;
+        Token(self.next_token)
     }
 
     /// The call's transaction has an identifier now. Returns whether its client still waits.

@@ -5,6 +5,7 @@ mod cost;
 mod garbage;
 mod long_work;
 mod model;
+mod operators;
 mod paper;
 mod presumptions;
 mod real_nodes;

@@ -1,0 +1,51 @@
+//! When an operator gets an answer.
+
+use crate::presumptions::cluster;
+use consensus_core::{
+    ClientId, Sequence, Time,
+    contract::atomic_commit::Outcome,
+    kv::encode,
+    service::{
+        Answer, Call, CallId, Outbox, Service as _,
+        external::{Ask, ExternalService, NoResource, Told},
+    },
+    sim::manual_cluster::first,
+};
+use twophase::{Options, Record, TwoPhase};
+
+/// A service on a task of its own once answered first. A crash, or the true outcome, could then undo the decision.
+#[test]
+fn a_heuristic_decision_is_answered_when_it_is_on_disk() {
+    let mut c = cluster(3, &Options::default());
+    c.begin(1, &[2, 3]);
+    while c.deliver_to(2) {}
+    c.node(2).events.clear();
+
+    // It has no room for the call of a client.
+    let mut service = ExternalService::new(None, NoResource::default(), 0, 1);
+    let mut out = Outbox::<TwoPhase>::default();
+    let (transaction, outcome) = (first(1), Outcome::Commit);
+    let call = Call {
+        id: CallId(1),
+        client: ClientId(1),
+        sequence: Sequence(1),
+        body: encode(&Ask::DecideByHand {
+            transaction,
+            outcome,
+        }),
+    };
+    service.call(Time::ZERO, call, &mut out);
+    assert_eq!(out.answers, []);
+
+    for request in out.requests.drain(..) {
+        c.ask(2, request);
+    }
+    let participant = c.node(2);
+    let mut records = participant.disk.values();
+    assert!(records.any(|record| matches!(record, Record::ByHand { .. })));
+    for event in participant.events.drain(..) {
+        service.event(Time::ZERO, event, &mut out);
+    }
+    let heard = Answer::Done(encode(&Told::Heard {}));
+    assert_eq!(out.answers, [(CallId(1), heard)]);
+}
