@@ -2,7 +2,7 @@
 
 use super::event_count::lock;
 use alloc::{boxed::Box, sync::Arc};
-use core::time::Duration;
+use core::{pin::Pin, time::Duration};
 use std::{sync::Mutex, thread};
 use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking, time::timeout};
 
@@ -33,8 +33,12 @@ pub async fn close_aside<T: Send + 'static>(value: T) -> bool {
     close_boxed(Box::new(value)).await
 }
 
-/// Not generic: tokio's tasks are compiled for each type of work.
-async fn close_boxed(value: Box<dyn Send>) -> bool {
+/// Neither generic nor `async`: it would be compiled again for each type of work, and in every crate that starts a node.
+fn close_boxed(value: Box<dyn Send>) -> Pin<Box<dyn Future<Output = bool> + Send>> {
+    Box::pin(close_on_a_thread(value))
+}
+
+async fn close_on_a_thread(value: Box<dyn Send>) -> bool {
     let (closed, mut wait) = oneshot::channel();
     let slot = Arc::new(Mutex::new(Some((value, closed))));
     let offered = Arc::clone(&slot);

@@ -1,4 +1,7 @@
 //! Finds the node that decides: follows hints, and looks for the next leader while a node is silent.
+//!
+//! What few calls need is a boxed future. An `async fn` would take room in every call, and be compiled again in every crate that
+//! makes one.
 
 use super::{Client, answer};
 use crate::call::ClientRequest;
@@ -12,7 +15,7 @@ use consensus_core::{
     ClientId, Epoch, GroupId, NodeId, Sequence,
     service::{Answer, Manage, Refusal},
 };
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     convert::Infallible,
     sync::{
@@ -262,22 +265,32 @@ impl Client {
         wanted: NodeId,
         until: Instant,
     ) -> Result<(NodeId, Arc<ClientConnection>), CallError> {
-        let connector = &self.inner.connector;
-        if let Some(connection) = self.connection(wanted) {
-            return Ok((wanted, connection));
+        match self.connection(wanted) {
+            Some(connection) => Ok((wanted, connection)),
+            None => self.connect_from(wanted, until).await,
         }
-        let mut nodes: Vec<_> = self.nodes().collect();
-        nodes.sort_by_key(|node| (*node < wanted, *node));
-        let connected = race::first(nodes, async |node| {
-            let connection = connector.connect(node, until).await?;
-            Ok((node, connection))
-        });
-        connected
-            .await
-            .map_err(|mut failures| match failures.len() {
-                0 => CallError::UnknownNode(wanted),
-                _ => failures.swap_remove(0),
-            })
+    }
+
+    fn connect_from(
+        &self,
+        wanted: NodeId,
+        until: Instant,
+    ) -> BoxFuture<'_, Result<(NodeId, Arc<ClientConnection>), CallError>> {
+        Box::pin(async move {
+            let connector = &self.inner.connector;
+            let mut nodes: Vec<_> = self.nodes().collect();
+            nodes.sort_by_key(|node| (*node < wanted, *node));
+            let connected = race::first(nodes, async |node| {
+                let connection = connector.connect(node, until).await?;
+                Ok((node, connection))
+            });
+            connected
+                .await
+                .map_err(|mut failures| match failures.len() {
+                    0 => CallError::UnknownNode(wanted),
+                    _ => failures.swap_remove(0),
+                })
+        })
     }
 
     /// Asks a node that should decide. While it is silent, the client connects to other nodes: they report a
@@ -336,15 +349,17 @@ impl Client {
 
     /// The known leader, if it is up and another node than `node`: this client has come to one that does not lead and does not say
     /// so.
-    async fn leads_already(&self, node: NodeId, until: Instant) -> NodeId {
-        loop {
-            let leader = self.leader.led_by_another(node, Epoch::ZERO).await;
-            match self.inner.connector.connect(leader, until).await {
-                Ok(_) => return leader,
-                // It may be starting.
-                Err(_) => sleep(SILENCE).await,
+    fn leads_already(&self, node: NodeId, until: Instant) -> BoxFuture<'_, NodeId> {
+        Box::pin(async move {
+            loop {
+                let leader = self.leader.led_by_another(node, Epoch::ZERO).await;
+                match self.inner.connector.connect(leader, until).await {
+                    Ok(_) => return leader,
+                    // It may be starting.
+                    Err(_) => sleep(SILENCE).await,
+                }
             }
-        }
+        })
     }
 
     /// Has a node report who leads: of other groups than the first it does so once one is named. And a connection to a
@@ -360,7 +375,11 @@ impl Client {
 
     /// Keeps connections to other nodes than `node`, so that they report who leads: to a few, and to more while none of
     /// those can be reached.
-    async fn ask_others(&self, node: NodeId, until: Instant) -> Infallible {
+    fn ask_others(&self, node: NodeId, until: Instant) -> BoxFuture<'_, Infallible> {
+        Box::pin(self.keep_witnesses(node, until))
+    }
+
+    async fn keep_witnesses(&self, node: NodeId, until: Instant) -> Infallible {
         let mut others: Vec<_> = self.nodes().filter(|other| *other != node).collect();
         others.sort_by_key(|other| (*other < node, *other));
         let is_met = AtomicBool::new(false);

@@ -71,6 +71,7 @@ use consensus_core::{
     storage::wal::{self, FormatError},
 };
 use founding::{Found, Said};
+use futures_util::future::BoxFuture;
 use opening::Start;
 use rand::{TryRng, rngs::SysRng};
 use std::{
@@ -368,13 +369,19 @@ impl<A: Runnable> RunningNode<A> {
 }
 
 /// Waits until a replica that has ended uses its folder no more, and until the address of `endpoint` is free.
-async fn free(transfers: Option<Arc<SnapshotTransfers>>, endpoint: Option<Arc<Endpoint>>) {
-    if let Some(transfers) = transfers {
-        transfers.end_writing().await;
-    }
-    if let Some(endpoint) = endpoint {
-        endpoint.end().await;
-    }
+/// Boxed, or it would be compiled again in every crate that starts a node.
+fn free(
+    transfers: Option<Arc<SnapshotTransfers>>,
+    endpoint: Option<Arc<Endpoint>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if let Some(transfers) = transfers {
+            transfers.end_writing().await;
+        }
+        if let Some(endpoint) = endpoint {
+            endpoint.end().await;
+        }
+    })
 }
 
 /// Messages from the network to the pump.
