@@ -214,6 +214,32 @@ pub trait Management: Sync {
     }
 }
 
+/// Repeats a change of members whose outcome is [unknown](ManageError::Unknown), as it is when another node is elected meanwhile.
+/// `attempt` gets the time that is left of `within`.
+///
+/// # Errors
+/// That of the first attempt, unless a later one tells more. [`ManageError::Impossible`] may then mean that an earlier attempt has
+/// made the change: only the members tell.
+pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
+    within: Duration,
+    mut attempt: impl FnMut(Duration) -> F,
+) -> Result<Index, ManageError> {
+    let began = Instant::now();
+    let left = move || within.saturating_sub(began.elapsed());
+    match attempt(within).await {
+        Err(ManageError::Unknown) => {}
+        known => return known,
+    }
+    while PAUSE < left() {
+        sleep(PAUSE).await;
+        // No other answer tells what has become of the first attempt.
+        if let known @ (Ok(_) | Err(ManageError::Impossible)) = attempt(left()).await {
+            return known;
+        }
+    }
+    Err(ManageError::Unknown)
+}
+
 /// Retries while the request is refused for now.
 async fn patiently<G: Management + ?Sized>(
     group: &G,
@@ -252,6 +278,23 @@ mod tests {
     use super::*;
     use crate::DiskId;
     use std::sync::Mutex;
+
+    /// `node --rejoin` once gave up at an election, after it had moved the old folder aside.
+    #[tokio::test(start_paused = true)]
+    async fn a_change_whose_answer_is_lost_is_made_again() {
+        use ManageError::{Impossible, NotLeader, Unknown};
+        let ended = async |answers: &[Result<Index, ManageError>]| {
+            let mut answers = answers.iter().copied();
+            let attempt = |_| core::future::ready(answers.next().unwrap_or(Err(NotLeader(None))));
+            until_known(Duration::from_secs(1), attempt).await
+        };
+        let (lost, made) = (Err(Unknown), Ok(Index(7)));
+        assert_eq!(ended(&[lost, lost, Err(NotLeader(None)), made]).await, made);
+        assert_eq!(ended(&[lost, Err(Impossible)]).await, Err(Impossible));
+        assert_eq!(ended(&[lost]).await, lost);
+        let unled = Err(NotLeader(None));
+        assert_eq!(ended(&[unled, made]).await, unled);
+    }
 
     /// A group in which a node is elected only when it has been asked so often.
     struct Slow(Mutex<u8>);

@@ -51,7 +51,7 @@ pub use distant::{Distances, distant_cluster};
 pub use handle::{Handle, Reply};
 pub use in_process::{Peers, cluster, parts};
 pub use inbox::{Inbox, Stopped};
-pub use members::{ManageError, Management};
+pub use members::{ManageError, Management, until_known};
 pub use node::{
     NodeError, NodeParts, Runnable, Running, Watch, inbox, start, start_among, start_resting,
     start_with,

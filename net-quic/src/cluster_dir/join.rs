@@ -8,7 +8,7 @@ use crate::{
 use consensus_core::{
     DiskId, NodeId, StateMachine,
     contract::replicated_log::MemberChange,
-    runtime::{ManageError, Management as _},
+    runtime::{ManageError, Management as _, until_known},
     storage::wal::FormatError,
 };
 use std::{
@@ -341,13 +341,13 @@ impl ClusterDir {
         let failed = |source| JoinError::Manage { node, source };
         let member = member(node, running.disk(), running.address());
         // Impossible: an earlier call got so far.
-        match group.add_learner(member, timeout).await {
+        match until_known(timeout, |left| group.add_learner(member.clone(), left)).await {
             Ok(_) | Err(ManageError::Impossible) => {}
             Err(error) => return Err(failed(error)),
         }
         loop {
             let before = received(running);
-            match group.promote(node, timeout).await {
+            match until_known(timeout, |left| group.promote(node, left)).await {
                 Ok(_) => return Ok(()),
                 // An earlier call got so far, or it cannot be: the members tell, once they are known here.
                 Err(error @ ManageError::Impossible) => {

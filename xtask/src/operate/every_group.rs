@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use consensus_core::{
     GroupId, Index, NodeId,
     contract::replicated_log::{Member, MemberChange},
-    runtime::{ManageError, Management as _},
+    runtime::{ManageError, Management as _, until_known},
 };
 use net_quic::{Client, HostAddress};
 use std::{fmt, time::Duration};
@@ -37,6 +37,29 @@ impl Change {
             Self::Promote(node) => group.promote(*node, within).await,
             Self::Remove(node) => group.remove(*node, within).await,
             Self::Move(node, to) => readdress(group, *node, to, within).await,
+        }
+    }
+
+    /// Makes it again when the answer is lost.
+    async fn insist(
+        &self,
+        client: &Client,
+        id: GroupId,
+        within: Duration,
+    ) -> Result<Index, ManageError> {
+        let (group, mut attempts) = (client.group(id), 0);
+        let attempt = |left| {
+            attempts += 1;
+            self.make(&group, left)
+        };
+        let answer = until_known(within, attempt).await;
+        if attempts == 1 || answer != Err(ManageError::Impossible) {
+            return answer;
+        }
+        match Survey::default().members(client, id).await {
+            Some(seen) if self.is_made(&seen) && !self.is_void(&seen) => Ok(seen.index),
+            Some(_) => answer,
+            None => Err(ManageError::Unknown),
         }
     }
 
@@ -185,7 +208,7 @@ pub(crate) async fn ensure_in_each(
     let mut is_changed = false;
     for id in groups {
         let group = client.group(*id);
-        let answer = match change.make(&group, within).await {
+        let answer = match change.insist(client, *id, within).await {
             Ok(index) => {
                 (last, is_changed) = (index, true);
                 continue;
@@ -234,7 +257,7 @@ pub(crate) async fn in_each(
     within: Duration,
 ) -> anyhow::Result<Index> {
     match groups {
-        [only] => Ok(change.make(&client.group(*only), within).await?),
+        [only] => Ok(change.insist(client, *only, within).await?),
         _ => ensure_in_each(client, groups, change, within).await,
     }
 }
