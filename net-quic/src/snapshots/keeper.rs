@@ -225,7 +225,7 @@ impl SnapshotKeeper for Keeper {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
             shared.blocking(move || {
-                if let Err(error) = transfers.store.retire_before(id) {
+                if let Some(Err(error)) = transfers.write(|store| store.retire_before(id)) {
                     tracing::warn!("an old snapshot stays for now: {error}");
                 }
             });
