@@ -26,6 +26,8 @@ use std::{
 async fn found(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
     let mut settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
     settings.protocol.keep_bytes = 0;
+    // An election would end the transfer.
+    settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
     settings.limits.snapshot_bytes_per_second = 768 << 10;
     // The state takes longer to arrive than a connection lasts.
     settings.limits.connection_age = Duration::from_secs(3);

@@ -411,7 +411,6 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
 /// Without a table, a number proves a commit. A server that goes on from an older copy of its files gives it again.
 pub(crate) async fn a_number_that_is_given_again_proves_nothing() {
     let mut server = crate::listed::server_with_role().await;
-    server.kill();
     server.save();
     server.restart().await;
     let mut config = server.config();
@@ -428,7 +427,6 @@ pub(crate) async fn a_number_that_is_given_again_proves_nothing() {
     participant.end(commit(1)).await;
     let (transaction, redo) = (t(1), participant.redo.clone());
     drop(participant);
-    server.kill();
     server.restore();
     server.restart().await;
 

@@ -460,7 +460,6 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
         YES
     );
     participant.end(commit(1)).await;
-    server.kill();
     server.save();
     server.restart().await;
     participant.end(commit(2)).await;
@@ -470,7 +469,6 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     );
     participant.end(commit(3)).await;
     let state = participant.resource.checkpoint();
-    server.kill();
     server.restore();
     server.restart().await;
 

@@ -145,14 +145,21 @@ impl Server {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 
-    /// Keeps a copy of its files, while it is down, as a backup or a standby that lags would.
-    pub(crate) fn save(&self) {
+    /// Ends it as a crash does, and waits for all its processes: after SIGKILL some go on writing for a moment.
+    fn crash(&mut self) {
+        self.running.end_by("-QUIT");
+    }
+
+    /// Ends it, and keeps a copy of its files, as a backup or a standby that lags would.
+    pub(crate) fn save(&mut self) {
+        self.crash();
         let saved = self.folder.0.join("saved");
         self.folder.copy(&self.folder.data(), &saved);
     }
 
-    /// Goes back to the copy.
-    pub(crate) fn restore(&self) {
+    /// Ends it, and goes back to the copy.
+    pub(crate) fn restore(&mut self) {
+        self.crash();
         fs::remove_dir_all(self.folder.data()).unwrap();
         let saved = self.folder.0.join("saved");
         self.folder.copy(&saved, &self.folder.data());
