@@ -2,6 +2,7 @@
 
 mod connected;
 mod distance;
+mod joining;
 mod stopped;
 
 use super::{
@@ -16,21 +17,18 @@ use super::{
 };
 use crate::{
     certs::{self, Files},
-    node::{
-        Inspection,
-        config::{Config, Joins},
-    },
+    node::{Inspection, config::Config},
     proc::Usage,
     supervised::NodeAddress,
 };
 use anyhow::anyhow;
-use consensus_core::{ClusterId, GroupId, Index, NodeId, contract::replicated_log::Member};
+use consensus_core::{ClusterId, GroupId, NodeId};
 use net_quic::{Client, ClusterCa, Identity, Limits, Role};
 use rustix::process::Signal;
 use std::{
     collections::BTreeMap,
     fs,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -407,48 +405,6 @@ impl Nodes {
     /// When the folder of the cluster cannot be read.
     pub(crate) fn groups(&self) -> anyhow::Result<Vec<GroupId>> {
         Ok(self.config(NodeId(1))?.group_ids().collect())
-    }
-
-    /// Starts a node that is to join, and returns how the group can reach it.
-    ///
-    /// # Errors
-    /// When it runs already, or does not start.
-    pub(crate) async fn join(&mut self, node: NodeId) -> anyhow::Result<Member> {
-        let mut config = self.config(NodeId(1))?;
-        config.node = node.0;
-        config.joins = Joins::New;
-        config.listen = (Ipv4Addr::LOCALHOST, 0).into();
-        config.data = data(self.folder.path(), node);
-        config.identity = Files::of(Role::Node(node), self.folder.path()).into();
-        if let Some(link) = &mut config.link {
-            link.seed = link.seed.wrapping_add(node.0.into());
-            link.commands.clear();
-        }
-        let cluster = config.identity.load()?.name().cluster;
-        let disk = crate::node::format(&config, cluster)?;
-        self.launch(&config).await?;
-        Ok(net_quic::member(node, disk, self.addresses[&node]))
-    }
-
-    /// Gives a node that is down a new disk, and returns how the group can reach it then.
-    ///
-    /// # Errors
-    /// When its old folder cannot be renamed.
-    pub(crate) fn renew(&self, node: NodeId) -> anyhow::Result<Member> {
-        let config = self.config(node)?;
-        let disk = crate::node::renew(&config)?;
-        Ok(net_quic::member(node, disk, self.addresses[&node]))
-    }
-
-    /// Starts a node that the group has readmitted by the entry `index`.
-    ///
-    /// # Errors
-    /// When it does not start.
-    pub(crate) async fn rejoin(&mut self, node: NodeId, index: Index) -> anyhow::Result<()> {
-        let mut config = self.config(node)?;
-        config.joins = config.readmitted(index);
-        config.listen = self.addresses[&node];
-        self.launch(&config).await
     }
 
     /// Starts a node while others run.

@@ -1,0 +1,51 @@
+//! Nodes that come to a group that runs: new ones, and those whose disk was lost.
+
+use super::Nodes;
+use crate::{certs::Files, cluster::node_file::data, node::config::Joins};
+use consensus_core::{Index, NodeId, contract::replicated_log::Member};
+use net_quic::Role;
+use std::net::Ipv4Addr;
+
+impl Nodes {
+    /// Starts a node that is to join, and returns how the group can reach it.
+    ///
+    /// # Errors
+    /// When it runs already, or does not start.
+    pub(crate) async fn join(&mut self, node: NodeId) -> anyhow::Result<Member> {
+        let mut config = self.config(NodeId(1))?;
+        config.node = node.0;
+        config.joins = Joins::New;
+        config.listen = (Ipv4Addr::LOCALHOST, 0).into();
+        config.data = data(self.folder.path(), node);
+        config.identity = Files::of(Role::Node(node), self.folder.path()).into();
+        if let Some(link) = &mut config.link {
+            link.seed = link.seed.wrapping_add(node.0.into());
+            link.commands.clear();
+        }
+        let cluster = config.identity.load()?.name().cluster;
+        let disk = crate::node::format(&config, cluster)?;
+        self.launch(&config).await?;
+        Ok(net_quic::member(node, disk, self.addresses[&node]))
+    }
+
+    /// Gives a node that is down a new disk, and returns how the group can reach it then.
+    ///
+    /// # Errors
+    /// When its old folder cannot be renamed.
+    pub(crate) fn renew(&self, node: NodeId) -> anyhow::Result<Member> {
+        let config = self.config(node)?;
+        let disk = crate::node::renew(&config)?;
+        Ok(net_quic::member(node, disk, self.addresses[&node]))
+    }
+
+    /// Starts a node that the group has readmitted by the entry `index`.
+    ///
+    /// # Errors
+    /// When it does not start.
+    pub(crate) async fn rejoin(&mut self, node: NodeId, index: Index) -> anyhow::Result<()> {
+        let mut config = self.config(node)?;
+        config.joins = config.readmitted(index);
+        config.listen = self.addresses[&node];
+        self.launch(&config).await
+    }
+}
