@@ -14,6 +14,7 @@ use crate::stats::Counter;
 use consensus_core::{
     GroupId, NodeId, Wire,
     service::{Answer, Refusal},
+    sorted::SortedMap,
 };
 use quinn::Connection;
 use std::{
@@ -63,7 +64,7 @@ pub(crate) struct ClientConnection {
     /// When the node last answered a call as one that decides, in microseconds since the start.
     answered: AtomicU64,
     /// When the node was last asked about a group, so that it reports the group's leader.
-    asked: Mutex<BTreeMap<GroupId, Instant>>,
+    asked: Mutex<SortedMap<GroupId, Instant>>,
     /// `None` once the connection is lost.
     waiting: Mutex<Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>>,
 }

@@ -5,7 +5,6 @@ use crate::group_view::GroupView;
 use crate::host::{AddressError, HostAddress};
 use consensus_core::{Epoch, GroupId, Index, NodeId, sorted::SortedMap};
 use std::{
-    collections::BTreeMap,
     ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak},
     time::Duration,
@@ -20,7 +19,7 @@ use tokio::{
 pub(crate) struct Directory {
     nodes: RwLock<SortedMap<NodeId, Arc<KnownNode>>>,
     /// The leaders of the groups that this program has named, and that of the first group.
-    leaders: Mutex<BTreeMap<GroupId, Arc<Leader>>>,
+    leaders: Mutex<SortedMap<GroupId, Arc<Leader>>>,
     /// The log entry of the newest known membership, and the epoch of the node that reported it.
     members: Mutex<(Epoch, Index)>,
 }

@@ -1,11 +1,12 @@
 //! A socket with emulated links in front of it: real packets, no privileges.
 
 use crate::link::{Fate, LinkControl};
+use consensus_core::sorted::SortedMap;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use std::{
     cmp::Ordering,
-    collections::{BTreeMap, BinaryHeap},
+    collections::BinaryHeap,
     fmt,
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
@@ -139,7 +140,7 @@ struct Wire {
 struct Queue {
     packets: BinaryHeap<Packet>,
     /// When the last packet to an address arrives: those that may not overtake come after it.
-    last: BTreeMap<SocketAddr, Instant>,
+    last: SortedMap<SocketAddr, Instant>,
     count: u64,
     is_closed: bool,
 }

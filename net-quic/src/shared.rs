@@ -81,11 +81,11 @@ pub(crate) struct Shared {
     /// What clients receive about the group; none before anything is known.
     pub(crate) view: watch::Sender<Option<GroupView>>,
     pub(crate) dialer: RwLock<quinn::ClientConfig>,
-    pub(crate) groups: RwLock<BTreeMap<GroupId, Arc<dyn Deliver>>>,
-    pub(crate) transfers_by_group: RwLock<BTreeMap<GroupId, Arc<SnapshotTransfers>>>,
+    pub(crate) groups: RwLock<SortedMap<GroupId, Arc<dyn Deliver>>>,
+    pub(crate) transfers_by_group: RwLock<SortedMap<GroupId, Arc<SnapshotTransfers>>>,
     pub(crate) service: RwLock<Option<Arc<dyn Serve>>>,
     /// Of a host, whose groups come and go.
-    pub(crate) services_by_group: RwLock<BTreeMap<GroupId, Arc<dyn Serve>>>,
+    pub(crate) services_by_group: RwLock<SortedMap<GroupId, Arc<dyn Serve>>>,
     pub(crate) flusher: Arc<Flusher>,
     /// Whether its task has been started.
     pub(crate) flushes_together: AtomicBool,

@@ -20,6 +20,7 @@ use consensus_core::{
     storage::snapshots::{Incoming, SnapshotStore},
 };
 use std::{
+    any::Any,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, TryLockError, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -33,8 +34,10 @@ use tokio::{
 
 /// Runs work that waits for the disk on a thread of its own, where it delays no task.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // Tokio's tasks would be compiled for each type of work, and of its result.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
+        Ok(done) => *done.downcast().expect("it is what `work` has returned"),
         Err(ended) => match ended.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The runtime is going down, and this task with it.

@@ -4,7 +4,9 @@
 use super::host_of;
 use crate::host::HostAddress;
 use crate::peer::device;
-use consensus_core::{DiskId, GroupId, NodeId, contract::replicated_log::Member};
+use consensus_core::{
+    DiskId, GroupId, NodeId, contract::replicated_log::Member, sorted::SortedMap,
+};
 use std::collections::{BTreeMap, btree_map::Entry};
 
 /// What a group says about a node.
@@ -20,7 +22,7 @@ pub(super) enum Said {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct OtherGroups {
-    members: BTreeMap<GroupId, Vec<Member>>,
+    members: SortedMap<GroupId, Vec<Member>>,
     /// How many of `members` say it. Invariant: never zero.
     said: BTreeMap<(NodeId, Said), usize>,
 }

@@ -8,10 +8,9 @@ use crate::{
     pem_file, revocation,
     snapshots::blocking,
 };
-use consensus_core::runtime::Runnable;
+use consensus_core::{runtime::Runnable, sorted::SortedMap};
 use rustls::pki_types::CertificateRevocationListDer;
 use std::{
-    collections::BTreeMap,
     fs, io,
     path::Path,
     sync::Weak,
@@ -61,7 +60,7 @@ pub(super) async fn watch<T>(
         ])
     };
     let mut seen = blocking(read).await.ok();
-    let mut lists_seen = BTreeMap::new();
+    let mut lists_seen = SortedMap::new();
     let mut told = String::new();
     loop {
         let not_after = *ends.borrow_and_update();
@@ -116,7 +115,7 @@ pub(super) async fn watch<T>(
 fn with_lists(
     found: Identity,
     used: Lists,
-    seen: &mut BTreeMap<Vec<u8>, Instant>,
+    seen: &mut SortedMap<Vec<u8>, Instant>,
 ) -> (Identity, bool) {
     let now = Instant::now();
     // The newest go first: of two lists of an authority, TLS reads the first.

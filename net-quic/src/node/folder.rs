@@ -15,6 +15,7 @@
 use super::{Durability, GROUP, SNAPSHOTS, StartError, session_limit};
 use consensus_core::{
     ClusterId, GroupId, Lsn, NodeId,
+    sorted::SortedMap,
     storage::{
         founding::{Founders, Founding},
         snapshots::SnapshotStore,
@@ -22,7 +23,7 @@ use consensus_core::{
     },
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::Arc,
@@ -115,15 +116,15 @@ impl Folder {
     }
 
     /// What the folders of a host say about its groups; of those that were removed only up to which record.
-    pub(super) fn found(&self) -> Result<BTreeMap<GroupId, Founding>, StartError> {
+    pub(super) fn found(&self) -> Result<SortedMap<GroupId, Founding>, StartError> {
         self.groups().by_group()
     }
 
     /// What those in this say that are named after groups.
-    pub(super) fn by_group(&self) -> Result<BTreeMap<GroupId, Founding>, StartError> {
+    pub(super) fn by_group(&self) -> Result<SortedMap<GroupId, Founding>, StartError> {
         let names = match self.files.list(&self.dir) {
             Ok(names) => names,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeMap::new()),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SortedMap::new()),
             Err(error) => return Err(failed("list", &self.dir)(error)),
         };
         let numbers = names.iter().filter_map(|name| name.parse().ok());
@@ -154,7 +155,7 @@ impl Folder {
     }
 
     /// Deletes the files of groups that were removed, where a crash or a failure has left them.
-    pub(super) fn finish_removals(&self, found: &BTreeMap<GroupId, Founding>) {
+    pub(super) fn finish_removals(&self, found: &SortedMap<GroupId, Founding>) {
         let removed = found.iter().filter(|(_, founding)| is_given_up(founding));
         for (group, _) in removed {
             let folder = self.group(*group);

@@ -17,7 +17,6 @@ use consensus_core::{
     },
 };
 use std::{
-    collections::BTreeMap,
     fmt,
     fs::{self, File, TryLockError},
     io,
@@ -286,7 +285,7 @@ type Lock = Option<Box<dyn Send>>;
 
 /// The records of the group from `from` on, as they lie there.
 fn records_from(dir: &Path, from: Lsn) -> Result<Vec<(Lsn, Bytes)>, RecoveryError> {
-    let mut files = BTreeMap::<PathBuf, Bytes>::new();
+    let mut files = SortedMap::<PathBuf, Bytes>::new();
     let mut records = Vec::new();
     let places = wal::places(dir).map_err(|error: OpenError| RecoveryError::from(error))?;
     for place in places {

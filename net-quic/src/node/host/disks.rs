@@ -20,7 +20,7 @@ use crate::{
     Endpoint,
     node::{StartError, folder::Folder, founding::write},
 };
-use consensus_core::{DiskId, GroupId, NodeId, storage::founding::Founding};
+use consensus_core::{DiskId, GroupId, NodeId, sorted::SortedMap, storage::founding::Founding};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError, RwLock},
@@ -50,7 +50,7 @@ pub(in crate::node) struct DisksMet {
 struct State {
     first: Disks,
     /// Those with which each group was founded, where they may not be the first.
-    founding: BTreeMap<GroupId, Disks>,
+    founding: SortedMap<GroupId, Disks>,
 }
 
 /// Takes a founder that was away for the one that is connected now. Whether there is one.

@@ -28,6 +28,7 @@ use consensus_core::{
     Boot, ClusterId, DiskId, GroupId, Lsn, NodeId,
     runtime::{AwakeGroups, SharedDisk, close_aside},
     service::Manage,
+    sorted::SortedMap,
     storage::{Recovered, founding::Founding, wal},
 };
 use groups::{Entry, Groups};
@@ -134,7 +135,7 @@ impl Host {
         let kept = (durability.clone(), settings.files);
         let opened = durability::open(kept, wal::Identity { cluster, node }).await?;
         let mut guards = Vec::new();
-        let mut found = BTreeMap::new();
+        let mut found = SortedMap::new();
         let mut disks_met = DisksMet::default();
         if let Some(folder) = folder.clone() {
             (guards, found, disks_met) = waiting(move || {
@@ -410,9 +411,9 @@ fn entries(
     disk: &SharedDisk,
     mut records: BTreeMap<GroupId, Vec<Recovered>>,
     lasts: &BTreeMap<GroupId, Lsn>,
-    mut found: BTreeMap<GroupId, Founding>,
+    mut found: SortedMap<GroupId, Founding>,
     first: Option<Founding>,
-) -> BTreeMap<GroupId, Entry> {
+) -> SortedMap<GroupId, Entry> {
     found.extend(first.map(|first| (GROUP, first)));
     let groups: BTreeSet<_> = lasts.keys().chain(found.keys()).copied().collect();
     let entry = |group: GroupId| {

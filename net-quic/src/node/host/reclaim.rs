@@ -81,7 +81,7 @@ impl Log {
 
 impl Reclaiming {
     pub(super) async fn run(self) {
-        let mut held_since = BTreeMap::new();
+        let mut held_since = SortedMap::new();
         let mut copying: Option<JoinHandle<()>> = None;
         loop {
             sleep(EVERY).await;
