@@ -199,7 +199,7 @@ impl Transactions {
     /// A heuristic decision, by an operator: ends a transaction at this participant alone, whatever the others do. If its true
     /// outcome differs, the databases contradict each other: the participant lists it as [in doubt](Self::in_doubt) again,
     /// without a node, until an operator has repaired its database and settles it once more, with the true outcome.
-    /// Returns when the decision is on the participant's disk. A transaction that has ended there meanwhile stays as it is.
+    /// A decision that ends a doubt is on the participant's disk when this returns. What has ended there meanwhile stays as it is.
     ///
     /// # Errors
     /// When the participant refuses, or does not answer in time. To settle it again, in the same way, does no harm.
