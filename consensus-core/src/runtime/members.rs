@@ -215,7 +215,7 @@ pub trait Management: Sync {
 }
 
 /// Repeats a change of members whose outcome is [unknown](ManageError::Unknown), as it is when another node is elected meanwhile.
-/// `attempt` gets the time that is left of `within`.
+/// `attempt` gets the time that is left of `within`, and should ask a client that finds the next leader.
 ///
 /// # Errors
 /// That of the first attempt, unless a later one tells more. [`ManageError::Impossible`] may then mean that an earlier attempt has
@@ -232,9 +232,11 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     }
     while PAUSE < left() {
         sleep(PAUSE).await;
-        // No other answer tells what has become of the first attempt.
-        if let known @ (Ok(_) | Err(ManageError::Impossible)) = attempt(left()).await {
-            return known;
+        match attempt(left()).await {
+            known @ (Ok(_) | Err(ManageError::Impossible)) => return known,
+            // No other answer tells what has become of the first attempt.
+            Err(error @ ManageError::Refused(_)) if !error.is_passing() => break,
+            Err(_) => {}
         }
     }
     Err(ManageError::Unknown)
@@ -292,6 +294,8 @@ mod tests {
         assert_eq!(ended(&[lost, lost, Err(NotLeader(None)), made]).await, made);
         assert_eq!(ended(&[lost, Err(Impossible)]).await, Err(Impossible));
         assert_eq!(ended(&[lost]).await, lost);
+        let denied = Err(ManageError::Refused(Refusal::Unmanaged));
+        assert_eq!(ended(&[lost, denied, made]).await, lost);
         let unled = Err(NotLeader(None));
         assert_eq!(ended(&[unled, made]).await, unled);
     }

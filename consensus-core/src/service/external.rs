@@ -164,7 +164,7 @@ pub enum Told {
         /// All of it.
         transactions: Vec<(Transaction, Vec<NodeId>)>,
     },
-    /// The participant has handled the operator's request. A heuristic decision is on its disk.
+    /// The participant has handled the operator's request. A decision that ends a doubt is on its disk.
     Heard {},
 }
 
@@ -279,7 +279,7 @@ impl<R: Resource> ExternalService<R> {
                 return;
             }
         };
-        // The protocol does not answer these requests. It answers the next one, once what it has written before is on disk.
+        // The protocol does not answer these requests. It answers the next one, once what it has forced before is on disk.
         // An earlier answer would promise a decision that a crash, or the true outcome, can still undo.
         let token = self.waiting.new_token();
         self.unheard.insert(token, id);

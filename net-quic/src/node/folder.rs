@@ -127,9 +127,10 @@ impl Folder {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SortedMap::new()),
             Err(error) => return Err(failed("list", &self.dir)(error)),
         };
+        // In order: the map is a vector.
         let numbers = names.iter().filter_map(|name| name.parse().ok());
-        let read = numbers.map(|number| {
-            let group = GroupId(number);
+        let groups: BTreeSet<_> = numbers.map(GroupId).collect();
+        let read = groups.into_iter().map(|group| {
             let founding = Founding::read(&*self.files, &self.numbered(group).dir)?;
             Ok(founding.map(|founding| (group, founding)))
         });

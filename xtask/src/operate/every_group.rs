@@ -48,8 +48,13 @@ impl Change {
         within: Duration,
     ) -> Result<Index, ManageError> {
         let (group, mut attempts) = (client.group(id), 0);
+        // A node that never was a member is as absent as one that was removed.
+        let mut may_be_a_slip = matches!(self, Self::Remove(_));
         let attempt = |left| {
             attempts += 1;
+            may_be_a_slip &= !client
+                .nodes()
+                .any(|known| matches!(self, Self::Remove(node) if *node == known));
             self.make(&group, left)
         };
         let answer = until_known(within, attempt).await;
@@ -57,9 +62,11 @@ impl Change {
             return answer;
         }
         match Survey::default().members(client, id).await {
+            _ if may_be_a_slip => Err(ManageError::Unknown),
             Some(seen) if self.is_made(&seen) && !self.is_void(&seen) => Ok(seen.index),
-            Some(_) => answer,
-            None => Err(ManageError::Unknown),
+            Some(seen) if self.obstacle(&seen).is_some() => answer,
+            // The nodes that have answered may lag.
+            _ => Err(ManageError::Unknown),
         }
     }
 

@@ -11,6 +11,7 @@ use consensus_core::{
 };
 use futures_util::FutureExt as _;
 use std::{
+    collections::BTreeMap,
     mem,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -131,7 +132,7 @@ impl Entry {
 
 /// All groups of a host.
 pub(super) struct Groups {
-    all: Mutex<SortedMap<GroupId, Entry>>,
+    all: Mutex<BTreeMap<GroupId, Entry>>,
     /// The host shuts down. Set under the lock, and read there by each start of a replica.
     is_closing: AtomicBool,
     /// Changes with every state.
@@ -139,7 +140,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(all: SortedMap<GroupId, Entry>) -> Self {
+    pub(super) fn new(all: BTreeMap<GroupId, Entry>) -> Self {
         Self {
             all: Mutex::new(all),
             is_closing: AtomicBool::new(false),
@@ -147,7 +148,7 @@ impl Groups {
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, SortedMap<GroupId, Entry>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Entry>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -211,7 +212,7 @@ impl Groups {
     }
 
     /// Waits until `holds`.
-    pub(super) async fn wait(&self, holds: impl Fn(&SortedMap<GroupId, Entry>) -> bool) {
+    pub(super) async fn wait(&self, holds: impl Fn(&BTreeMap<GroupId, Entry>) -> bool) {
         let mut changes = self.changes.subscribe();
         while !holds(&self.lock()) {
             // The sender is borrowed, so the channel is open.
@@ -335,7 +336,7 @@ mod tests {
     /// To read a long log may take longer than a host waits at its end.
     #[test]
     fn a_host_that_shuts_down_waits_for_no_records_that_are_still_being_read() {
-        let groups = Arc::new(Groups::new(SortedMap::new()));
+        let groups = Arc::new(Groups::new(BTreeMap::new()));
         let [one, two] =
             [1, 2].map(|group| Renewing::begin(&groups, GroupId(group)).expect("it is free"));
         assert!(one.writes());

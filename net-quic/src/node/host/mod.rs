@@ -413,7 +413,7 @@ fn entries(
     lasts: &BTreeMap<GroupId, Lsn>,
     mut found: SortedMap<GroupId, Founding>,
     first: Option<Founding>,
-) -> SortedMap<GroupId, Entry> {
+) -> BTreeMap<GroupId, Entry> {
     found.extend(first.map(|first| (GROUP, first)));
     let groups: BTreeSet<_> = lasts.keys().chain(found.keys()).copied().collect();
     let entry = |group: GroupId| {
