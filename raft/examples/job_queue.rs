@@ -89,10 +89,14 @@ async fn ask(group: &SessionPool, call: Bytes) -> Result<Jobs, Failure> {
     Ok(typed::reply::<Queue>(&group.call(call).await?)?)
 }
 
-/// Runs the next job, as the leader of `epoch`. False when there is none.
-async fn run_next(group: &SessionPool, epoch: Epoch) -> Result<bool, Failure> {
+/// Runs the next job, if this node still `leads` when it has read it. False when it runs none.
+async fn run_next(group: &SessionPool, leads: impl Fn() -> Option<Epoch>) -> Result<bool, Failure> {
+    let Some(epoch) = leads() else {
+        return Ok(false);
+    };
     let mut jobs = ask(group, typed::query::<Queue>(&1)?).await?;
-    let Some((number, job)) = jobs.pop_first() else {
+    // The next leader may have answered.
+    let Some((number, job)) = jobs.pop_first().filter(|_| leads() == Some(epoch)) else {
         return Ok(false);
     };
     let mut shell = process::Command::new("sh");
@@ -119,8 +123,8 @@ async fn work(node: NodeId, watch: ReplicaWatch, group: SessionPool) {
     // A new job is an entry of the log, and so is the first one of a new leader.
     while let Some(now) = watch.wait_until_applied(seen.next()).await {
         seen = now.applied;
-        while let Some(epoch) = leads() {
-            match run_next(&group, epoch).await {
+        loop {
+            match run_next(&group, leads).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
