@@ -114,7 +114,7 @@ impl<A: Runnable> InProcess<A> {
             _others: others,
         };
         cluster.each(|handles, mut client| async move {
-            ask(&handles, &mut client).await;
+            ask(&handles, &mut client, A::CONTRACT).await;
             client
         });
         if A::CONTRACT == Contract::ReplicatedLog {
@@ -145,7 +145,7 @@ impl<A: Runnable> InProcess<A> {
         self.each(move |handles, mut client| async move {
             for _ in 0..operations {
                 client.advance();
-                let answer = ask(&handles, &mut client).await;
+                let answer = ask(&handles, &mut client, A::CONTRACT).await;
                 let outcome = client.outcome(&answer);
                 assert_eq!(outcome, Outcome::Done, "{answer:?} though nothing failed");
             }
@@ -184,7 +184,7 @@ impl<A: Runnable> InProcess<A> {
 }
 
 /// Retries until the answer is final.
-async fn ask(nodes: &[Handle], client: &mut Client) -> Answer {
+async fn ask(nodes: &[Handle], client: &mut Client, contract: Contract) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
         match node
@@ -192,6 +192,10 @@ async fn ask(nodes: &[Handle], client: &mut Client) -> Answer {
             .await
         {
             Answer::Refused(refusal) if client.retries(refusal) => tokio::time::sleep(PAUSE).await,
+            // The first leader may not last. A session carries a command out once, however often it is sent.
+            Answer::Unknown if contract == Contract::ReplicatedLog => {
+                tokio::time::sleep(PAUSE).await
+            }
             answer => return answer,
         }
     }
