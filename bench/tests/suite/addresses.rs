@@ -51,9 +51,7 @@ async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options
     };
     put("one").await.unwrap();
     group.grow(4..=4).await;
-    let led = operator.transfer_leadership(Some(NodeId(4)), TIMEOUT).await;
-    assert!(led.is_ok() || group.leader() == Some(NodeId(4)), "{led:?}");
-    until("the new node leads", || group.leader() == Some(NodeId(4))).await;
+    group.lead(4).await;
     put("two").await.unwrap();
     drop(before.session(TIMEOUT).await.unwrap());
     drop(group.client_of_founders().session(TIMEOUT).await.unwrap());

@@ -4,7 +4,11 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::support::{CLUSTER, Folder, free_addresses, until, until_free};
-use consensus_core::{NodeId, runtime::Runnable};
+use consensus_core::{
+    NodeId,
+    runtime::Runnable,
+    storage::{founding::Founding, wal::RealFileSystem},
+};
 use multipaxos::MultiPaxos;
 use net_quic::{
     ClusterCa, ClusterDir, Counter, Role,
@@ -59,6 +63,13 @@ impl Formatted {
             nodes.iter().all(|node| node.status().leader.is_some())
         })
         .await;
+        let has_met_all = |id: &u16| {
+            let founding = Founding::read(&RealFileSystem, &self.folder.data(*id)).unwrap();
+            let met = founding.unwrap().disks;
+            ids.iter()
+                .all(|other| other == id || met.contains_key(&NodeId(*other)))
+        };
+        until("followers have met too", || ids.iter().all(has_met_all)).await;
         for node in nodes {
             node.shutdown().await.unwrap();
         }

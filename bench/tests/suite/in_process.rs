@@ -66,7 +66,7 @@ async fn ask(nodes: &[Handle], at: &mut usize, client: u32, sequence: u64, body:
 
 async fn run(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
     let mut at = client as usize % nodes.len();
-    ask(&nodes, &mut at, client, 0, Bytes::new()).await;
+    while ask(&nodes, &mut at, client, 0, Bytes::new()).await == Answer::Unknown {}
     for sequence in 1..=OPERATIONS {
         let operation = operation(client, sequence);
         let body = kv::encode(&operation);

@@ -28,9 +28,16 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let address = ([127, 0, 0, 1], 9).into();
     let nowhere = net_quic::member(NodeId(4), disk, address);
     group.add(nowhere).await;
-    let early = operator
-        .promote(NodeId(4), Duration::from_millis(100))
-        .await;
+    // An election may take the whole time of an attempt.
+    let (unled, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
+    let early = loop {
+        let early = operator
+            .promote(NodeId(4), Duration::from_millis(100))
+            .await;
+        if early != unled || attempts.next().is_none() {
+            break early;
+        }
+    };
     assert!(
         matches!(
             early,

@@ -2,7 +2,7 @@
 //! disk.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, PATIENCE, until};
+use crate::cluster::{Everything, PATIENCE, made, until};
 use consensus_core::{
     NodeId,
     runtime::{ManageError, Management as _},
@@ -103,7 +103,7 @@ async fn a_cluster_is_reached_after_all_its_founders_were_replaced() {
     let one = one.await.unwrap();
     let two = join(2).await.unwrap();
     let operator = cluster.operator().unwrap();
-    operator.remove(NodeId(1), PATIENCE).await.unwrap();
+    made(|left| operator.remove(NodeId(1), left)).await;
     stop(one).await;
 
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
@@ -216,12 +216,12 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
 
     // A new number takes the place of a lost disk, a founder's too.
     let operator = cluster.operator().unwrap();
-    operator.remove(four, PATIENCE).await.unwrap();
+    made(|left| operator.remove(four, left)).await;
     let two = founders.remove(1);
     let address = two.address();
     stop(two).await;
     fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
-    operator.remove(NodeId(2), PATIENCE).await.unwrap();
+    made(|left| operator.remove(NodeId(2), left)).await;
     let five = join(NodeId(5), address, PATIENCE).await.unwrap();
     stop(founders.remove(1)).await;
     session.call("second").await.unwrap();

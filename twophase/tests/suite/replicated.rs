@@ -84,6 +84,8 @@ impl Nodes {
         settings.protocol.replicas = Some(3);
         // On a busy machine the nodes take long to connect.
         settings.protocol.outer.vote_rounds = u32::MAX;
+        // An election would end the transaction under way.
+        settings.protocol.group.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
         let running = self.dir.start_participant_with(settings, resource).await;
         self.running.insert(node, running.expect("it starts"));
     }

@@ -8,8 +8,8 @@ pub use everything::Everything;
 
 use bytes::Bytes;
 use consensus_core::{
-    Boot, ClientId, ClusterId, DiskId, GroupId, NodeId, Sequence, codec,
-    runtime::Transport,
+    Boot, ClientId, ClusterId, DiskId, GroupId, Index, NodeId, Sequence, codec,
+    runtime::{ManageError, Transport, until_known},
     service::{Answer, Refusal},
 };
 use net_quic::{
@@ -183,4 +183,19 @@ pub fn client(ca: &ClusterCa, role: Role, nodes: &[&Node]) -> Client {
         None::<&LinkControl>,
     )
     .expect("a free port")
+}
+
+/// Changes members, although a busy machine may elect another leader meanwhile.
+pub async fn made<F: Future<Output = Result<Index, ManageError>>>(
+    mut change: impl FnMut(Duration) -> F,
+) {
+    let mut attempts = 0;
+    let attempt = |left| {
+        attempts += 1;
+        change(left)
+    };
+    let ended = until_known(PATIENCE, attempt).await;
+    // An attempt without an answer has made it.
+    let was_made = attempts > 1 && ended == Err(ManageError::Impossible);
+    assert!(ended.is_ok() || was_made, "{ended:?}");
 }

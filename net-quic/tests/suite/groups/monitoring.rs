@@ -4,7 +4,7 @@ use super::{
     hosts::{Hosts, Sum, add, session},
     starts::{Alone, NODE},
 };
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{PATIENCE, made, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence,
@@ -35,7 +35,8 @@ async fn remove(hosts: &Hosts, group: u32, node: u16) {
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     add(&mut session(&client, group).await, 1).await;
     let (group, node) = (GroupId(group), NodeId(node));
-    operator.group(group).remove(node, PATIENCE).await.unwrap();
+    let operator = operator.group(group);
+    made(|left| operator.remove(node, left)).await;
     // On a slow machine the group may rest by now. A call wakes the node's replica, which then misses its leader.
     let _ = client.group(group).read_at(node, "", PATIENCE).await;
 }
@@ -110,8 +111,17 @@ async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     })
     .await;
     assert!(shows("\nconsensus_log_applied_index{group=\"8\"}"));
-    let answer = get(address, "/readyz").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    until_ready(address).await;
+}
+
+async fn until_ready(address: SocketAddr) {
+    let ready = async {
+        while !get(address, "/readyz").await.starts_with("HTTP/1.1 200") {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let ready = timeout(PATIENCE, ready).await;
+    assert!(ready.is_ok(), "{}", get(address, "/readyz").await);
 }
 
 /// A start function may return the replicas alone. A load balancer would send them no requests, and the log could not be
@@ -129,13 +139,7 @@ async fn a_host_goes_on_without_its_handle_until_its_last_replica_has_ended() {
     }
     drop(host);
     for replica in replicas {
-        let ready = async {
-            while !get(address, "/readyz").await.starts_with("HTTP/1.1 200") {
-                sleep(Duration::from_millis(2)).await;
-            }
-        };
-        let ready = timeout(PATIENCE, ready).await;
-        assert!(ready.is_ok(), "{}", get(address, "/readyz").await);
+        until_ready(address).await;
         replica.shutdown().await.unwrap();
     }
     let has_ended = || std::net::TcpStream::connect(address).is_err();

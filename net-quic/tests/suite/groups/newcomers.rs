@@ -1,7 +1,7 @@
 //! The steps of docs/groups.md for a host on a new machine, and for one whose disk is lost.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
-use crate::cluster::{CLUSTER, PATIENCE, until};
+use crate::cluster::{CLUSTER, PATIENCE, made, until};
 use consensus_core::{GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits};
 use net_quic::{
     Client, ClusterCa, ClusterDir, Role, member,
@@ -65,7 +65,8 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     let disk = node::init(&cluster.data(three), settings.cluster, three).unwrap();
     let with = || member(three, disk, addresses[2]);
     let operator = |group| cluster.operator().unwrap().group(group);
-    operator(GROUP).readmit(with(), PATIENCE).await.unwrap();
+    let of_group = operator(GROUP);
+    made(|left| of_group.readmit(with(), left)).await;
     until("the port is free", || UdpSocket::bind(addresses[2]).is_ok()).await;
     let host = cluster.start_host(settings).await.unwrap();
     // The program starts as always.
@@ -73,7 +74,7 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
         replicas.insert((three, group), replica);
     }
-    operator(GROUP).promote(three, PATIENCE).await.unwrap();
+    made(|left| of_group.promote(three, left)).await;
 
     // It is connected with the new disk before group 0 knows its members.
     replicas.retain(|(node, _), _| *node != one);
@@ -106,8 +107,9 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         // Once the group readmits it, its vote counts there too.
         let settings = ReplicaSettings::new(*group, FOUNDERS);
         let replica = start(&cluster, &hosts[&two], settings).await;
-        operator(*group).readmit(with(), PATIENCE).await.unwrap();
-        operator(*group).promote(three, PATIENCE).await.unwrap();
+        let operator = operator(*group);
+        made(|left| operator.readmit(with(), left)).await;
+        made(|left| operator.promote(three, left)).await;
         replica.shutdown().await.unwrap();
         forgotten.patience = PATIENCE;
         assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
@@ -228,8 +230,8 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let host = cluster.start_host(settings).await.unwrap();
     let replica = start(&cluster, &host, ReplicaSettings::joining(GROUP, FOUNDERS)).await;
     let with = member(node, replica.disk(), addresses[3]);
-    operator.add_learner(with, PATIENCE).await.unwrap();
-    operator.promote(node, PATIENCE).await.unwrap();
+    made(|left| operator.add_learner(with.clone(), left)).await;
+    made(|left| operator.promote(node, left)).await;
     hosts.insert(node, (replica, host));
 
     // A lost disk.
@@ -241,11 +243,11 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let settings = cluster.host_settings(node).unwrap();
     let disk = node::init(&cluster.data(node), settings.cluster, node).unwrap();
     let with = member(node, disk, addresses[2]);
-    operator.readmit(with, PATIENCE).await.unwrap();
+    made(|left| operator.readmit(with.clone(), left)).await;
     until("the port is free", || UdpSocket::bind(addresses[2]).is_ok()).await;
     let host = cluster.start_host(settings).await.unwrap();
     let replica = start(&cluster, &host, ReplicaSettings::joining(GROUP, FOUNDERS)).await;
-    operator.promote(node, PATIENCE).await.unwrap();
+    made(|left| operator.promote(node, left)).await;
     hosts.insert(node, (replica, host));
 
     // Three of four decide: both vote.

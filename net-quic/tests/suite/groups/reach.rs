@@ -1,7 +1,7 @@
 //! How clients find the nodes of a group.
 
 use super::hosts::{FOUNDERS, Hosts, add, session};
-use crate::cluster::{CLUSTER, PATIENCE};
+use crate::cluster::{CLUSTER, PATIENCE, made};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{
     Client, Limits, Role, member,
@@ -20,8 +20,8 @@ async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let disk = hosts.replicas[&(4, 7)].disk();
     let four = member(NodeId(4), disk, hosts.addresses[&NodeId(4)]);
     let operator = hosts.client(Role::Operator).group(GroupId(7));
-    operator.add_learner(four, PATIENCE).await.unwrap();
-    operator.promote(NodeId(4), PATIENCE).await.unwrap();
+    made(|left| operator.add_learner(four.clone(), left)).await;
+    made(|left| operator.promote(NodeId(4), left)).await;
     let led = operator.transfer_leadership(Some(NodeId(4)), PATIENCE);
     assert_eq!(led.await, Ok(NodeId(4)));
 

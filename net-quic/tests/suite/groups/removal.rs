@@ -1,7 +1,7 @@
 //! Replicas that are removed and come back.
 
 use super::hosts::{FOUNDERS, Hosts, SOON, add, session};
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{PATIENCE, made, until};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{
     Role, member,
@@ -64,8 +64,8 @@ async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
     assert_ne!(replica.disk(), hosts.hosts[&3].disk());
     let with = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
     let group = operator.group(GROUP);
-    group.readmit(with, PATIENCE).await.unwrap();
-    group.promote(NodeId(3), PATIENCE).await.unwrap();
+    made(|left| group.readmit(with.clone(), left)).await;
+    made(|left| group.promote(NodeId(3), left)).await;
     hosts
         .replicas
         .remove(&(2, 7))

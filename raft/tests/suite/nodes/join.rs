@@ -1,7 +1,10 @@
 //! A node that did not found the cluster joins it, and goes on after a restart.
 
 use super::group::{Group, Slots, TIMEOUT, until};
-use consensus_core::{NodeId, runtime::Management as _};
+use consensus_core::{
+    NodeId,
+    runtime::{ManageError, Management as _, until_known},
+};
 use net_quic::{SessionOptions, processes::free_addresses};
 use raft::Raft;
 
@@ -43,7 +46,16 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_let_go() {
     until("it has what was written meanwhile", has("b2")).await;
 
     let operator = group.site.operator().unwrap();
-    operator.remove(NodeId(1), TIMEOUT).await.unwrap();
+    let removed = until_known(TIMEOUT, |left| operator.remove(NodeId(1), left)).await;
+    assert!(
+        matches!(removed, Ok(_) | Err(ManageError::Impossible)),
+        "{removed:?}"
+    );
+    let is_gone = || {
+        node.group()
+            .is_some_and(|group| group.member(NodeId(1)).is_none())
+    };
+    until("it is let go", is_gone).await;
     drop(founders.remove(0));
     session.call("c3").await.unwrap();
     until("it has what was written since", has("c3")).await;

@@ -11,6 +11,7 @@ use std::{
     io,
     path::Path,
     sync::{Arc, Condvar, Mutex},
+    time::Duration,
 };
 
 /// Files whose syncs wait while the disk hangs.
@@ -168,11 +169,16 @@ async fn a_node_whose_disk_hangs_says_so() {
     })
     .await;
 
-    let leader = [&one, &two, &three].into_iter().find_map(|node| {
-        let view = node.status().log?;
-        (view.role == LogRole::Leader).then_some(view)
-    });
-    let view = leader.expect("somebody leads");
+    let mut leader = None;
+    until("somebody leads", || {
+        let mut views = [&one, &two, &three]
+            .into_iter()
+            .filter_map(|node| node.status().log);
+        leader = views.find(|view| view.role == LogRole::Leader);
+        leader.is_some()
+    })
+    .await;
+    let view = leader.unwrap();
     assert_eq!(view.peers.len(), 2, "{view:?}");
     assert!(view.commit <= view.last && view.base <= view.commit);
 }
@@ -228,7 +234,11 @@ async fn a_full_queue_is_refused_and_has_room_again() {
     let slots: [Slots; 2] = Default::default();
     let mut nodes = Vec::new();
     for (id, slots) in (1..).zip(&slots) {
-        let node = group.start_with(id, slots, |settings| settings.runtime.calls_queued = 2);
+        let node = group.start_with(id, slots, |settings| {
+            settings.runtime.calls_queued = 2;
+            // The calls go to the first leader.
+            settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
+        });
         nodes.push(node.await.unwrap());
     }
     let ready = nodes[0].wait_until_ready().await.expect("it runs");
