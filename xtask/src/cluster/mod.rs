@@ -251,16 +251,21 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
         let sync = probe.and_then(sync_time);
         // A run without a done operation measured nothing. That is a failure, not a slow run. So is a check that could
         // not be done.
-        let passed = |run: &Run| run.check.as_ref().is_none_or(|check| check.ok);
-        if !ended.iter().all(|run| passed(run) && run.operations > 0) {
+        let has_failed =
+            |run: &Run| run.operations == 0 || run.check.as_ref().is_some_and(|check| !check.ok);
+        if ended.iter().any(has_failed) {
             status = FAILED;
         }
         // The last one broke off if there is an error.
         let complete = ended.len() - usize::from(error.is_some());
-        if !flags.json {
-            ended[..complete]
-                .iter()
-                .for_each(|run| crate::output::eshowln!("{}", table::preview(run)));
+        for run in &ended[..complete] {
+            if !flags.json {
+                crate::output::eshowln!("{}", table::preview(run));
+            } else if has_failed(run) {
+                // A script that stops at the exit status shows nobody the JSON.
+                let reasons = run.verdict.reasons.join("; ");
+                crate::output::eshowln!("problem: {}: {reasons}", plan.title());
+            }
         }
         if let Some(error) = error {
             crate::output::eshowln!("error: {}: {}", plan.title(), one_line(&error));

@@ -46,6 +46,17 @@ fn reads_find_what_they_read() {
     assert!(!reasons.contains("empty reads"), "{reasons}");
 }
 
+/// No answer can arrive in time. Only the JSON once said why the command had failed.
+#[test]
+fn a_run_that_fails_the_command_is_named_beside_its_json() {
+    let folder = Folder::new("nothing-done");
+    let line = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
+    let output = cluster(line, &folder);
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("problem: raft: nothing was done"), "{said}");
+}
+
 #[test]
 fn an_operation_that_is_refused_every_time_ends_the_run_in_the_words_of_the_node() {
     let folder = Folder::new("refused");
