@@ -63,7 +63,7 @@ fn run_over_four_shards(output: &Output) -> Value {
 fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
     let folder = Folder::new("shards");
     let line = format!(
-        "cluster --algorithm twophase --shards 4 --durability memory --duration 1500ms --warmup 0 \
+        "cluster --algorithm twophase --shards 4 --durability memory --duration 4 --warmup 0 \
          --clients 8 --keys 50 --read-ratio 0.3 --fault kill:leader@300ms --json --out {}",
         folder.text()
     );
@@ -80,7 +80,7 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
 fn transactions_over_shards_outlive_a_fault_in_every_second() {
     let folder = Folder::new("shards-faults");
     let line = format!(
-        "cluster --algorithm twophase --shards 4 --duration 4 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
+        "cluster --algorithm twophase --shards 4 --duration 7 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
          --fault kill:1@500ms+300ms --fault powerloss@1500ms+100ms --fault isolate:2@2500ms+500ms --json --out {}",
         folder.text()
     );

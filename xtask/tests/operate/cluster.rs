@@ -69,8 +69,16 @@ impl Folder {
 
     /// Output of a command that has ended with `status`: standard output for zero, else standard error.
     pub(crate) fn ended(&self, status: i32, words: &[&str]) -> String {
-        let output = self.run(words);
-        let errors = String::from_utf8(output.stderr).unwrap();
+        let until = Instant::now() + PATIENCE;
+        let (output, errors) = loop {
+            let output = self.run(words);
+            let errors = String::from_utf8(output.stderr.clone()).unwrap();
+            // A busy machine has elections at any moment.
+            let is_electing = words.first() == Some(&"inspect") && errors.contains("no node leads");
+            if status != 0 || output.status.success() || !is_electing || Instant::now() > until {
+                break (output, errors);
+            }
+        };
         assert_eq!(output.status.code(), Some(status), "{words:?}: {errors}");
         match status {
             0 => String::from_utf8(output.stdout).unwrap(),

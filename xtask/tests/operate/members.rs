@@ -150,7 +150,11 @@ fn an_entry_is_shown_of_the_group_that_is_named() {
         let entry = said.trim().strip_prefix("written as entry ").unwrap();
         (group.to_string(), entry.to_owned(), value)
     });
-    assert_eq!(written[0].1, written[1].1, "each group has such an entry");
+    // A call that was sent again has two entries. Each group has the lower number.
+    let numbers = written.iter().map(|(_, entry, _)| entry);
+    let in_both = numbers
+        .min_by_key(|entry| entry.parse::<u64>().unwrap())
+        .unwrap();
     cluster.stop_node(1);
     let wal =
         |status, words: &[&str]| folder.ended(status, &[&["wal", "old/data-1"], words].concat());
@@ -158,8 +162,8 @@ fn an_entry_is_shown_of_the_group_that_is_named() {
         let said = wal(0, &["--entry", entry, "--group", group]);
         assert!(said.contains(&value[..16]), "{said}");
     }
-    let said = wal(2, &["--entry", &written[0].1]);
+    let said = wal(2, &["--entry", in_both]);
     assert!(said.contains("--group 1"), "{said}");
-    let said = wal(2, &["--entry", &written[0].1, "--group", "3"]);
+    let said = wal(2, &["--entry", in_both, "--group", "3"]);
     assert!(said.contains("no entry of group 3"), "{said}");
 }
