@@ -4,6 +4,11 @@
 //! The leader *offers* rest with its heartbeats, a follower *accepts* with its answer, and the leader rests when every
 //! member has accepted. Offer and acceptance are marks in the highest bits of the round that heartbeats and answers
 //! carry. A node of an older release takes them for a part of the number: it answers as always, and accepts nothing.
+//!
+//! A voter that has stopped answering is *away*, and the leader rests without it if those that have accepted are a quorum.
+//! Otherwise the loss of one node would keep thousands of groups awake on the others. When it is back, it misses heartbeats and
+//! turns to the others, which wakes them; and so does the [check](CHECK) of any follower. A learner of Raft would wait in
+//! silence, so rest waits for learners.
 
 use crate::contract::replicated_log::Request;
 use core::{ops::RangeInclusive, time::Duration};
@@ -139,7 +144,7 @@ impl LeaderRest {
         self.since = 0;
     }
 
-    /// Every member has accepted.
+    /// Every member that is there has accepted.
     pub const fn begin(&mut self) {
         self.is_resting = true;
     }

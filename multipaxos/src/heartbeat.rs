@@ -117,9 +117,11 @@ impl Pulse {
         }
     }
 
-    /// Every peer has just answered.
-    pub(crate) fn hear_all(&mut self) {
-        self.peers.iter_mut().for_each(|heard| heard.ago = 0);
+    /// The peers for which `is_there` holds have just answered, and no others.
+    pub(crate) fn hear_only(&mut self, is_there: impl Fn(NodeId) -> bool) {
+        for heard in &mut self.peers {
+            heard.ago = if is_there(heard.peer) { 0 } else { ROUNDS };
+        }
     }
 
     /// What `peer` knew as chosen when it last answered, if that was lately.

@@ -92,7 +92,7 @@ impl Leader {
         }
     }
 
-    /// Every slot proposed is chosen and on every member's disk, and nothing waits.
+    /// Every slot proposed is chosen and on this node's disk, and nothing waits.
     pub(crate) fn is_idle(&self, chosen: Index) -> bool {
         let last = self.last;
         last == chosen
@@ -103,7 +103,6 @@ impl Leader {
             && self.promises.highest.last() <= last
             && self.reads.is_idle()
             && self.transfer.is_none()
-            && self.windows.iter().all(|window| window.is_idle(last))
     }
 
     /// The own disk has everything up to `lsn`.

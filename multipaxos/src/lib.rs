@@ -77,11 +77,11 @@
 //! # Rest
 //!
 //! A driver that calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets an idle group *rest*: once every
-//! member holds everything, nobody sends, writes or sets a timer below a minute. A request or a message wakes it. In
+//! member that answers holds everything, nobody sends, writes or sets a timer below a minute. A request or a message wakes it. In
 //! return the driver promises what is written there: signs of life between nodes, and
 //! [`Input::Unreachable`](consensus_core::Input::Unreachable) when they are missing, once more a little later. A report
-//! that is late or lost costs availability and never safety. A group with a member that is down, or of a release that
-//! knows no rest, stays awake.
+//! that is late or lost costs availability and never safety. A group rests without [voters that are
+//! away](consensus_core::rest). It stays awake for a learner that is, and for a member of a release that knows no rest.
 //!
 //! # Deviations from the papers
 //!

@@ -6,6 +6,8 @@
 //! 3. When every member has accepted, the leader begins no more rounds either.
 //! 4. A request, a message, or the report that the leader's node is lost wakes a node. Its heartbeats wake the leader.
 //!
+//! The leader does not wait for a voter that is *away*, as long as the others are a quorum: see [`consensus_core::rest`].
+//!
 //! No rule about ballots, promises or slots changes: a node at rest is one whose rounds are long. A leader at rest
 //! renews no lease, so its next read takes a question to a quorum.
 
@@ -94,17 +96,30 @@ impl MultiPaxos {
 
 /// The leader's side.
 impl MultiPaxos {
+    /// Whether rest does not wait for this acceptor.
+    fn is_away(&self, window: &Window) -> bool {
+        self.group.is_voter(window.peer) && !self.hears(window.peer)
+    }
+
+    /// Every member that is there holds everything, and nothing is under way.
+    fn is_idle(&self) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        let mut windows = leader.windows.iter();
+        leader.is_idle(self.chosen)
+            && windows.all(|window| window.is_idle(self.chosen) || self.is_away(window))
+    }
+
     /// A heartbeat round begins. Returns whether its heartbeats offer rest.
     pub(crate) fn offers_rest(&mut self, round: u64) -> bool {
         let Some(after) = self.rest_after.filter(|_| self.config.options.elections) else {
             return false;
         };
-        let settled = !self.group.is_changing() && self.sending.is_empty();
-        let chosen = self.chosen;
+        let is_idle = !self.group.is_changing() && self.sending.is_empty() && self.is_idle();
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        let is_idle = settled && leader.is_idle(chosen);
         let offers = leader.rest.offers(is_idle, after);
         leader.rest.heartbeat(round, offers);
         offers
@@ -112,20 +127,23 @@ impl MultiPaxos {
 
     /// A follower has answered a heartbeat, or there is none to ask.
     pub(crate) fn rest_if_all_accept(&mut self, effects: &mut Effects<Self>) {
-        let chosen = self.chosen;
-        let Role::Leader(leader) = &mut self.role else {
+        let Role::Leader(leader) = &self.role else {
             return;
         };
-        let accepts = |window: &Window| leader.rest.counts(window.accepted_rest);
-        if leader.rest.is_resting()
-            || !leader.is_idle(chosen)
-            || !leader.windows.iter().all(accepts)
-        {
+        let (rest, windows) = (leader.rest, &leader.windows);
+        let accepts = |window: &Window| rest.counts(window.accepted_rest);
+        let stays = |node| windows.iter().any(|w| w.peer == node && accepts(w));
+        let mut active = self.group.active().iter();
+        let is_agreed = windows.iter().all(|w| accepts(w) || self.is_away(w))
+            && active.all(|it| it.can_decide(|node| node == self.config.node || stays(node)));
+        if rest.is_resting() || !is_agreed || !self.is_idle() {
             return;
         }
-        leader.rest.begin();
-        // From now on: not reported as lost.
-        self.pulse.hear_all();
+        // From now on: it has accepted, and was not reported as lost.
+        self.pulse.hear_only(stays);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.rest.begin();
+        }
         effects.cancel_timer(Timer::Heartbeat);
     }
 

@@ -67,8 +67,8 @@
 //! # Rest
 //!
 //! An idle leader sends heartbeats for ever, which is too much for a node with thousands of groups. A driver that
-//! calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets a group *rest* once every member holds
-//! everything: nobody sends, writes or sets a timer below a minute. Any request or message wakes it. Followers at rest
+//! calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets a group *rest* once every member that
+//! answers holds everything: nobody sends, writes or sets a timer below a minute. Any request or message wakes it. Followers at rest
 //! do not notice the end of their leader by themselves. That is what the driver promises in return:
 //!
 //! - One sign of life for each pair of *nodes*, however many groups they share.
@@ -77,8 +77,9 @@
 //! - The same input once more, a little later: a late heartbeat of the lost leader may have let this node rest again.
 //!
 //! A report that is late or lost costs availability and never safety: votes, entries and commits follow the same
-//! rules, a leader at rest has no lease, and after one to two minutes a follower asks for a sign by itself. A group with
-//! a member that is down, or of a release that knows no rest, stays awake.
+//! rules, a leader at rest has no lease, and after one to two minutes a follower asks for a sign by itself. A group rests
+//! without [voters that are away](consensus_core::rest). It stays awake for a learner that is, and for a member of a release that
+//! knows no rest.
 //!
 //! # Deviations from the paper
 //!

@@ -297,6 +297,11 @@ impl Progress {
         self.flow == Flow::Replicate && self.inflight.is_empty() && self.matched == last
     }
 
+    /// Whether its group may rest without it: it is silent, and no snapshot is on its way whose rounds must be counted.
+    pub(crate) fn is_away(&self) -> bool {
+        !self.is_heard() && self.offered.is_none()
+    }
+
     /// It is offered this snapshot.
     pub(crate) fn needs_snapshot(&mut self, manifest: Box<Manifest>) {
         self.clear_inflight();

@@ -7,6 +7,8 @@
 //! 4. A request, a message, or the report that the leader's node is lost wakes a node, and a node that is woken
 //!    wakes its leader.
 //!
+//! The leader does not wait for a voter that is *away*, as long as the others are a quorum: see [`consensus_core::rest`].
+//!
 //! No rule about votes, entries or commits changes: a node at rest is one whose timers are slow. A leader at rest
 //! has no lease, because a lease ends before the followers' stickiness, so its next read takes a round of heartbeats.
 
@@ -120,19 +122,25 @@ impl Raft {
 
 /// The leader's side.
 impl Raft {
-    /// Every member holds everything, and nothing is under way.
+    /// Whether rest does not wait for this follower.
+    fn is_away(&self, progress: &Progress) -> bool {
+        progress.is_away() && self.members.voters().contains(progress.peer)
+    }
+
+    /// Every member that is there holds everything, and nothing is under way.
     fn is_idle(&self) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
         let last = self.log.last();
+        let mut followers = leader.progress.iter();
         leader.own == last
             && self.commit == last
             && leader.proposed.is_empty()
             && leader.reads.is_idle()
             && leader.transfer.is_none()
             && !leader.leaving
-            && leader.progress.iter().all(|p| p.is_idle(last))
+            && followers.all(|p| p.is_idle(last) || self.is_away(p))
     }
 
     /// A heartbeat interval has passed. Returns whether the next heartbeat offers rest.
@@ -149,18 +157,27 @@ impl Raft {
 
     /// A follower has answered a heartbeat, or there is none to ask.
     pub(crate) fn rest_if_all_accept(&mut self, effects: &mut Effects<Self>) {
-        let (is_idle, alone) = (self.is_idle(), self.is_alone());
+        let Role::Leader(leader) = &self.role else {
+            return;
+        };
+        let (rest, followers, alone) = (leader.rest, &leader.progress, self.is_alone());
+        let accepts = |p: &Progress| rest.counts(p.accepted_rest) || alone;
+        let stays = |node| followers.iter().any(|p| p.peer == node && accepts(p));
+        let is_agreed = followers.iter().all(|p| accepts(p) || self.is_away(p))
+            && self
+                .voters()
+                .is_quorum(|n| n == self.config.node || stays(n));
+        if rest.is_resting() || !is_agreed || !self.is_idle() {
+            return;
+        }
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let rest = &mut leader.rest;
-        let accepts = |p: &Progress| rest.counts(p.accepted_rest) || alone;
-        if rest.is_resting() || !is_idle || !leader.progress.iter().all(accepts) {
-            return;
+        leader.rest.begin();
+        for progress in &mut leader.progress {
+            // From now on: it has accepted, and was not reported as lost.
+            progress.active = accepts(progress);
         }
-        rest.begin();
-        // From now on: not reported as lost.
-        leader.progress.iter_mut().for_each(|p| p.active = true);
         effects.cancel_timer(Timer::Heartbeat);
         effects.cancel_timer(Timer::CheckQuorum);
     }
@@ -172,20 +189,19 @@ impl Raft {
         (from, round, accepts): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
-        let alone = self.is_alone();
+        let (alone, last) = (self.is_alone(), self.log.last());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         if !leader.rest.counts(round) || alone {
             return;
         }
-        if accepts {
-            if let Some(progress) = leader.progress.iter_mut().find(|p| p.peer == from) {
-                progress.accepted_rest = progress.accepted_rest.max(round);
-            }
+        let follower = leader.progress.iter_mut().find(|p| p.peer == from);
+        if let Some(progress) = follower.filter(|p| accepts && p.matched == last) {
+            progress.accepted_rest = progress.accepted_rest.max(round);
             self.rest_if_all_accept(effects);
         } else {
-            // It is awake, whatever it has accepted before.
+            // It is awake, whatever it has accepted before. Or it was away, and its acknowledgements were lost.
             leader.rest.interrupt();
             if self.wake_leader(effects) {
                 self.on_heartbeat_due(now, effects);
@@ -218,7 +234,7 @@ impl Raft {
 
 /// The follower's side.
 impl Raft {
-    /// The leader has offered rest: every member has acknowledged its log up to `last`, and all of it is committed.
+    /// The leader has offered rest: its log ends at `last`, and all of it is committed.
     /// Returns whether this node accepts.
     pub(crate) fn accepts_rest(&mut self, round: u64, last: Index) -> bool {
         // An entry of the leader's own term at the same place: the logs agree up to there [Ongaro14 §3.5].

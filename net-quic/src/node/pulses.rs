@@ -179,8 +179,13 @@ async fn run(
                 }
             }
             Some(group) = ends.recv() => {
-                for node in connected() {
-                    peers.send(node, Pulse::Ended { group });
+                // Thousands of replicas may start together, and share packets.
+                let more = std::iter::from_fn(|| ends.try_recv().ok());
+                let nodes = connected();
+                for group in std::iter::once(group).chain(more) {
+                    for node in &nodes {
+                        peers.send(*node, Pulse::Ended { group });
+                    }
                 }
                 peers.flush();
             }

@@ -119,6 +119,8 @@ consensus_core::scenario_tests! { corpus() =>
     rf106_a_learner_is_lost_at_rest
     rf107_a_removal_that_would_leave_no_majority
     rf108_an_answered_leader_and_a_new_term
+    rf109_a_group_rests_while_a_voter_is_away
+    rf109_a_second_voter_is_lost_at_rest
     slow_disk_keeps_leadership
 }
 

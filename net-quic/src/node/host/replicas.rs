@@ -123,7 +123,7 @@ impl Host {
         limit: Arc<SessionLimit>,
         service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<RunningNode<A>, StartError> {
-        let (group, joins) = (settings.group, settings.joins);
+        let group = settings.group;
         if group == RESERVED {
             return Err(StartError::Permanent { group });
         }
@@ -146,10 +146,8 @@ impl Host {
             groups.is_closing()
         });
         changing.runs();
-        if joins {
-            // A learner whose group rests finds no leader by itself.
-            self.inner.pulses.interrupted(group);
-        }
+        // Its group may rest without it. A learner finds no leader by itself, and a voter would begin an election.
+        self.inner.pulses.interrupted(group);
         self.follow(Box::pin(running.running.ended()), group);
         match is_late {
             // The host waits for its end, which begins when it is dropped here.
