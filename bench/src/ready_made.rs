@@ -40,6 +40,16 @@ pub fn simulate<A: Runnable>(seed: u64, settings: &sim::Settings) -> sim::Outcom
     sim::run::<A>(seed, settings)
 }
 
+/// As [`sim::run_groups`], with the options that the seed draws.
+#[inline(never)]
+pub fn simulate_groups<A: Runnable>(
+    seed: u64,
+    settings: &sim::Settings,
+    groups: u16,
+) -> sim::Outcome {
+    sim::run_groups::<A>(seed, settings, groups, &|_| {}, None)
+}
+
 /// One seed of transactions over so many replicated shards.
 #[must_use]
 pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim::Outcome {
@@ -66,6 +76,7 @@ mod instances {
             black_box(start::<A> as fn(_) -> _);
             if const { is_hosted::<A>() } {
                 black_box(start_replica::<A> as fn(&Host, ReplicaSettings<A>) -> Starting<'_, A>);
+                black_box(simulate_groups::<A> as fn(_, &_, _) -> _);
             }
             black_box(simulate::<A> as fn(_, &_) -> _);
         }

@@ -136,6 +136,36 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
     Ok(chosen)
 }
 
+/// Those of the `chosen` algorithms for which `fits` holds, as `rule` says. If the `list` of them was `all`, others are left out.
+///
+/// # Errors
+/// A refusal when an algorithm that was named does not fit.
+pub(crate) fn fitting(
+    rule: &str,
+    (list, chosen): (&str, &[&'static str]),
+    fits: impl Fn(&str) -> bool,
+) -> anyhow::Result<Vec<&'static str>> {
+    let (fitting, others): (Vec<_>, Vec<_>) = chosen.iter().copied().partition(|name| fits(name));
+    let is_all = list.trim().eq_ignore_ascii_case("all");
+    if fitting.is_empty() || !(others.is_empty() || is_all) {
+        let names = others.join(", ");
+        return Err(refusal(format!("{rule}; leave {names} out")));
+    }
+    Ok(fitting)
+}
+
+/// As [`fitting`], for `--groups`.
+pub(crate) fn with_groups(
+    groups: u32,
+    chosen: (&str, &[&'static str]),
+    contract: impl Fn(&str) -> Contract,
+) -> anyhow::Result<Vec<&'static str>> {
+    let rule = format!("--groups {groups} is for replicated logs, such as raft and multipaxos");
+    fitting(&rule, chosen, |name| {
+        contract(name) == Contract::ReplicatedLog
+    })
+}
+
 /// Which of `names` a word means, exactly or in another usual spelling.
 pub(crate) fn known<'a>(word: &str, names: &[&'a str]) -> Option<&'a str> {
     let exact = names.iter().find(|name| **name == word);

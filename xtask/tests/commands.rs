@@ -248,6 +248,24 @@ fn a_simulation_prints_json_and_nothing_else() {
 }
 
 #[test]
+fn groups_are_simulated_for_replicated_logs_alone() {
+    let output = xtask(&["sim", "--groups", "3", "--seeds", "3", "--json"]);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let runs = json["runs"].as_array().expect("a list").iter();
+    let runs: Vec<_> = runs
+        .map(|run| (run["algorithm"].as_str(), run["groups"].as_u64()))
+        .collect();
+    assert_eq!(
+        runs,
+        [(Some("multipaxos"), Some(3)), (Some("raft"), Some(3))]
+    );
+    let refused = xtask(&["sim", "--groups", "3", "--algorithm", "raft,paxos"]);
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("leave paxos out"));
+}
+
+#[test]
 fn a_seed_replays_to_the_same_trace() {
     let replay = || {
         xtask(&[

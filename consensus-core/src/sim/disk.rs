@@ -147,6 +147,12 @@ impl<R> Disk<R> {
         news
     }
 
+    /// A sync that another group asked for has covered the records up to `upto`.
+    pub(crate) fn cover(&mut self, upto: Lsn) {
+        self.asked = self.asked.max(upto.0);
+        self.synced = self.synced.max(upto.0);
+    }
+
     /// The oldest durable record that the invariants have not seen.
     pub(crate) fn unreported(&mut self) -> Option<&R> {
         if self.reported >= self.synced {

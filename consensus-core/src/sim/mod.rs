@@ -2,12 +2,13 @@
 //! virtual time. One seed decides everything, the rates of faults included. Feature `sim`.
 //!
 //! [`run`] runs one seed with its two phases and checks the result. [`World`] is the cluster that it runs.
-//! [`run_machine`] tests an application's own state machine.
+//! [`run_machine`] tests an application's own state machine, and [`run_groups`] several groups on the same machines.
 
 pub mod bare;
 mod chance;
 mod disk;
 mod faults;
+mod groups;
 mod list_append;
 mod machine;
 pub mod manual_cluster;
@@ -31,6 +32,7 @@ mod world;
 pub use chance::{Chance, TraceHash};
 pub use disk::Keep;
 pub use faults::KINDS;
+pub use groups::run_groups;
 pub use list_append::ListAppend;
 pub use machine::{MachineTest, run_machine};
 pub use many::{first_violation, hold, hold_operated, hold_readmitted, repeats};

@@ -128,6 +128,14 @@ impl Network {
         self.links[from * self.count + to].closed == 0
     }
 
+    /// Takes over the faults of `other`, whose messages use the same links.
+    pub(crate) fn follow(&mut self, other: &Self) {
+        self.config.clone_from(&other.config);
+        for (link, other) in self.links.iter_mut().zip(&other.links) {
+            (link.closed, link.clogged) = (other.closed, other.clogged);
+        }
+    }
+
     /// Opens every link among `core` and protects it from network faults.
     pub(crate) fn shelter(&mut self, core: &[usize]) {
         for &from in core {

@@ -27,7 +27,7 @@ const OWED: u64 = 3;
 const OPERATOR: u64 = 0xffff;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Phase {
+pub(super) enum Phase {
     Safety,
     /// All operations have been requested; faults that must last go on.
     Lingering,
@@ -88,7 +88,7 @@ pub(crate) struct Phases<A: Algorithm> {
     repeating: Option<Chance>,
     /// Operations that may still begin in the safety phase.
     left: u64,
-    phase: Phase,
+    pub(super) phase: Phase,
     /// How many nodes the core has at least.
     needed: usize,
     /// The nodes that are healed for the liveness phase.
@@ -148,6 +148,19 @@ impl<A: Algorithm> Phases<A> {
         seed: u64,
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
+        self.begin(seed, settings)?;
+        self.until(Phase::Lingering)?;
+        if !self.faults.lingers.is_zero() && self.phase < Phase::Liveness {
+            self.deadline(self.faults.lingers, 1);
+            self.until(Phase::Liveness)?;
+        }
+        self.begin_liveness(seed, settings)?;
+        self.until(Phase::Over)?;
+        self.judge(settings)
+    }
+
+    /// Starts nodes, faults and clients.
+    pub(super) fn begin(&mut self, seed: u64, settings: &Settings) -> Result<(), Violation> {
         self.chance = Chance::new(seed, purpose::WORKLOAD);
         self.has_sessions = A::CONTRACT == Contract::ReplicatedLog && self.workload.may_repeat();
         let mut repeating = Chance::new(seed, purpose::REPEAT);
@@ -165,15 +178,26 @@ impl<A: Algorithm> Phases<A> {
             self.later(client, MILLI);
         }
         self.deadline(settings.safety, 1);
-        self.until(Phase::Lingering)?;
-        if !self.faults.lingers.is_zero() && self.phase < Phase::Liveness {
-            self.deadline(self.faults.lingers, 1);
-            self.until(Phase::Liveness)?;
-        }
+        Ok(())
+    }
+
+    /// `seed` decides which nodes are healed.
+    pub(super) fn begin_liveness(
+        &mut self,
+        seed: u64,
+        settings: &Settings,
+    ) -> Result<(), Violation> {
         self.phase = Phase::Liveness;
         self.heal(seed)?;
         self.deadline(settings.liveness, 2);
-        self.until(Phase::Over)?;
+        Ok(())
+    }
+
+    /// Checks a run that is over. Returns how often each property was checked.
+    pub(super) fn judge(
+        &mut self,
+        settings: &Settings,
+    ) -> Result<Vec<(&'static str, u64)>, Violation> {
         if !self.closing.is_empty() || self.clients.iter().any(|client| client.done < OWED) {
             let stuck = || self.stuck(settings.liveness);
             return Err(self.refused.map_or_else(stuck, refused_for_good));
@@ -195,23 +219,34 @@ impl<A: Algorithm> Phases<A> {
     }
 
     fn until(&mut self, phase: Phase) -> Result<(), Violation> {
-        while self.phase < phase {
-            match self.world.step()? {
-                Step::Event => {}
-                Step::Idle => return Ok(()),
-                Step::Called(word) => self.called(Callback::read(word))?,
-            }
-            while let Some((place, kind)) = self.world.stopped.pop() {
-                self.faults.stopped(&mut self.world, place, kind);
-            }
-            while let Some(place) = self.world.trapped.pop() {
-                self.faults.trapped(&mut self.world, place)?;
-            }
-            while let Some(place) = self.world.shortened.pop() {
-                self.faults.shortened(&mut self.world, place)?;
-            }
-            self.answers();
+        while self.phase < phase && self.step()? != Step::Idle {}
+        Ok(())
+    }
+
+    /// Advances to the next event.
+    pub(super) fn step(&mut self) -> Result<Step, Violation> {
+        let step = self.world.step()?;
+        match step {
+            Step::Event => {}
+            Step::Idle => return Ok(step),
+            Step::Called(word) => self.called(Callback::read(word))?,
         }
+        self.react()?;
+        Ok(step)
+    }
+
+    /// Lets faults and clients react to what the nodes have done.
+    pub(super) fn react(&mut self) -> Result<(), Violation> {
+        while let Some((place, kind)) = self.world.stopped.pop() {
+            self.faults.stopped(&mut self.world, place, kind);
+        }
+        while let Some(place) = self.world.trapped.pop() {
+            self.faults.trapped(&mut self.world, place)?;
+        }
+        while let Some(place) = self.world.shortened.pop() {
+            self.faults.shortened(&mut self.world, place)?;
+        }
+        self.answers();
         Ok(())
     }
 

@@ -178,6 +178,11 @@ impl Clock {
             .saturating_add(u64::try_from(left).unwrap_or(u64::MAX))
     }
 
+    /// Its rate, in millionths.
+    pub(crate) const fn rate(&self) -> u64 {
+        self.rate
+    }
+
     /// Changes the clock's rate from now on.
     pub(crate) fn skew(&mut self, world: u64, rate: u64) {
         *self = Self {

@@ -18,7 +18,7 @@ use crate::{
     fault::{FaultKind, Rate},
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, rc::Rc, string::String, vec::Vec};
-use core::{cell::Cell, time::Duration};
+use core::{any::Any, cell::Cell, fmt::Debug, time::Duration};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const MILLI: u64 = 1_000_000;
@@ -208,10 +208,7 @@ pub(super) fn run_application<A: Algorithm>(
     watch: Option<Watch<A>>,
 ) -> Outcome {
     let mut shape = Chance::new(seed, purpose::SHAPE);
-    let drawn = *[3, 3, 3, 5, 5, 4, 7]
-        .get(shape.below(7) as usize)
-        .unwrap_or(&3);
-    let count = settings.nodes.unwrap_or(drawn).max(1);
+    let count = draw_nodes(&mut shape, settings);
     let world_config = draw_world(&mut shape);
     let mut outcome = Outcome {
         seed,
@@ -241,16 +238,9 @@ pub(super) fn run_application<A: Algorithm>(
     };
     let budget = members.count().saturating_sub(needed);
     let outside = A::outside(&options);
-    let kinds: Vec<FaultKind> = match settings.faults == KINDS {
-        true => {
-            let inside = KINDS.iter().filter(|kind| !outside.contains(kind));
-            inside.copied().collect()
-        }
-        false => settings.faults.clone(),
-    };
-    let mut faults = Faults::draw(seed, &kinds, budget);
+    let mut faults = draw_faults(seed, settings, outside, budget);
     faults.prolong(outside, A::harmful_after(&options));
-    outcome.drawn = format!("{options:?} {world_config:?}{FAULTS}{:?}", faults.kinds());
+    outcome.drawn = describe(&options, &world_config, &faults);
     let workload = application.workload.unwrap_or_else(|| match A::CONTRACT {
         Contract::Register | Contract::ReplicatedLog => Box::new(KeyValue::draw(&mut shape)),
         Contract::AtomicCommit => {
@@ -274,20 +264,7 @@ pub(super) fn run_application<A: Algorithm>(
     if let Some(prepare) = application.prepare {
         world.host(prepare);
     }
-    let clients = 1 + shape.below(8) as usize;
-    let think = shape.within(0..=40 * MILLI);
-    let timeout = shape.within(100 * MILLI..=2_000 * MILLI);
-    let mut run = Phases::new(
-        world,
-        faults,
-        workload,
-        Clients {
-            count: clients,
-            think,
-            timeout,
-        },
-        needed,
-    );
+    let mut run = Phases::new(world, faults, workload, draw_clients(&mut shape), needed);
     run.operator = operator;
     let result = catch_unwind(AssertUnwindSafe(|| run.whole(seed, settings)));
     outcome.violation = match result {
@@ -296,31 +273,14 @@ pub(super) fn run_application<A: Algorithm>(
             None
         }
         Ok(Err(violation)) => Some(violation),
-        Err(panic) => Some(match panic.downcast::<Violation>() {
-            // Raised by a state machine test: an application cannot return a violation.
-            Ok(violation) => *violation,
-            Err(panic) => Violation {
-                property: "panic",
-                detail: message(panic.as_ref()),
-            },
-        }),
+        Err(panic) => Some(violation_of(panic)),
     };
     run.faults.collect(&run.world);
     if let (Some((_, operated)), Some(operator)) = (application.operated, &run.operator) {
         operated.set(operator.done);
     }
-    let judged = run.world.invariants.judged();
-    outcome.checks.extend(
-        A::Invariants::PROPERTIES
-            .iter()
-            .copied()
-            .zip(judged.iter().copied()),
-    );
-    outcome.events = run.world.events;
+    outcome.count(&run);
     outcome.trace_hash = run.world.trace_hash();
-    outcome.snapshots = run.world.counts.snapshots;
-    outcome.operations = run.answered;
-    outcome.unknown = run.unknown;
     outcome.faults = run.faults.fired;
     let excused = outcome.faults.keys().any(|kind| outside.contains(kind));
     if excused {
@@ -329,6 +289,51 @@ pub(super) fn run_application<A: Algorithm>(
     }
     outcome.trace = run.world.trace.take().unwrap_or_default();
     outcome
+}
+
+pub(super) fn draw_nodes(shape: &mut Chance, settings: &Settings) -> usize {
+    let drawn = *[3, 3, 3, 5, 5, 4, 7]
+        .get(shape.below(7) as usize)
+        .unwrap_or(&3);
+    settings.nodes.unwrap_or(drawn).max(1)
+}
+
+/// Kinds that are `outside` of the algorithm's assumptions strike only where they are asked for by name.
+pub(super) fn draw_faults(
+    seed: u64,
+    settings: &Settings,
+    outside: &[FaultKind],
+    budget: usize,
+) -> Faults {
+    let mut kinds = settings.faults.clone();
+    if kinds == KINDS {
+        kinds.retain(|kind| !outside.contains(kind));
+    }
+    Faults::draw(seed, &kinds, budget)
+}
+
+pub(super) fn draw_clients(shape: &mut Chance) -> Clients {
+    Clients {
+        count: 1 + shape.below(8) as usize,
+        think: shape.within(0..=40 * MILLI),
+        timeout: shape.within(100 * MILLI..=2_000 * MILLI),
+    }
+}
+
+/// The text of [`Outcome::drawn`].
+pub(super) fn describe(options: &dyn Debug, world: &WorldConfig, faults: &Faults) -> String {
+    format!("{options:?} {world:?}{FAULTS}{:?}", faults.kinds())
+}
+
+pub(super) fn violation_of(panic: Box<dyn Any + Send>) -> Violation {
+    match panic.downcast::<Violation>() {
+        // Raised by a state machine test: an application cannot return a violation.
+        Ok(violation) => *violation,
+        Err(panic) => Violation {
+            property: "panic",
+            detail: message(panic.as_ref()),
+        },
+    }
 }
 
 /// The options that a seed draws for a cluster of `members`.
@@ -341,6 +346,17 @@ pub(super) fn draw_options<A: Algorithm>(seed: u64, members: &Members) -> A::Opt
 const FAULTS: &str = " faults ";
 
 impl Outcome {
+    /// Sets the counts of a run that has ended.
+    pub(super) fn count<A: Algorithm>(&mut self, run: &Phases<A>) {
+        let properties = A::Invariants::PROPERTIES.iter().copied();
+        let judged = run.world.invariants.judged();
+        self.checks.extend(properties.zip(judged.iter().copied()));
+        self.events = run.world.events;
+        self.snapshots = run.world.counts.snapshots;
+        self.operations = run.answered;
+        self.unknown = run.unknown;
+    }
+
     /// The kinds of fault that the seed drew out of those allowed. None when the run never began.
     pub(super) fn drawn_faults(&self) -> Option<Vec<FaultKind>> {
         // There is no field for them, because programs name all fields of this type.
@@ -351,7 +367,7 @@ impl Outcome {
     }
 }
 
-fn refuse(outcome: Outcome, why: &dyn core::fmt::Display) -> Outcome {
+pub(super) fn refuse(outcome: Outcome, why: &dyn core::fmt::Display) -> Outcome {
     let violation = Violation {
         property: "configuration",
         detail: format!("{why}"),
@@ -362,14 +378,14 @@ fn refuse(outcome: Outcome, why: &dyn core::fmt::Display) -> Outcome {
     }
 }
 
-pub(super) fn message(panic: &(dyn core::any::Any + Send)) -> String {
+pub(super) fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("without words")
         .into()
 }
 
-fn draw_world(shape: &mut Chance) -> WorldConfig {
+pub(super) fn draw_world(shape: &mut Chance) -> WorldConfig {
     let mut up_to = |least: u64, most: u64| {
         // Small numbers are as likely as large ones: uniform in the number of doublings.
         let doublings = (most / least.max(1)).max(1).ilog2();

@@ -6,7 +6,7 @@ use consensus_core::{
     contract::replicated_log::{Event, Request},
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
-    sim::{Settings, World, measure::Laboratory, run_hosted},
+    sim::{Outcome, Settings, World, measure::Laboratory, run_groups, run_hosted},
 };
 use multipaxos::{MultiPaxos, Options, Role};
 use std::{cell::Cell, rc::Rc, time::Duration};
@@ -121,4 +121,15 @@ fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
 #[test]
 fn no_order_of_reports_and_messages_leaves_a_group_asleep() {
     explore(everybody_rests, 1).assert_complete("waking", 10_000, &[]);
+}
+
+#[test]
+fn groups_that_fail_together_with_their_machines_keep_every_promise() {
+    let mut sum = Outcome::default();
+    for seed in 0..40 {
+        let outcome = run_groups::<MultiPaxos>(seed, &Settings::default(), 4, &|_| {}, None);
+        assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
+        sum.add(&outcome);
+    }
+    sum.assert_busy(20, 5_000);
 }

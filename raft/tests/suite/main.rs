@@ -4,6 +4,7 @@ mod bare;
 mod cancelled;
 mod cost;
 mod former_disk;
+mod groups;
 mod lease;
 mod limits;
 mod machines;

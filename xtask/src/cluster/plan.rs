@@ -6,6 +6,7 @@ use super::{
     link::Links,
 };
 use crate::{
+    algorithms,
     exit_status::refusal,
     flags::{ClusterFlags, Coordinator, Durability},
     node::{SHARDED, config::COMMIT_DELAY_MAX},
@@ -148,25 +149,15 @@ pub(crate) fn that_split(
     algorithms: &[&'static str],
     contract: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let (flag, whose) = match (flags.shards, flags.groups) {
-        (Some(shards), _) => (format!("--shards {shards}"), SHARDED),
-        (None, 1) => return Ok(algorithms.to_vec()),
-        (None, groups) => (
-            format!("--groups {groups}"),
-            "replicated logs, such as raft and multipaxos",
-        ),
-    };
-    let fits = |name: &&str| match flags.shards {
-        Some(_) => *name == SHARDED,
-        None => contract(name) == Contract::ReplicatedLog,
-    };
-    let (fitting, others): (Vec<_>, Vec<_>) = algorithms.iter().copied().partition(fits);
-    let is_all = flags.algorithm.trim().eq_ignore_ascii_case("all");
-    if fitting.is_empty() || !(others.is_empty() || is_all) {
-        let names = others.join(", ");
-        return Err(refusal(format!("{flag} is for {whose}; leave {names} out")));
+    let chosen = (&*flags.algorithm, algorithms);
+    match (flags.shards, flags.groups) {
+        (Some(shards), _) => {
+            let rule = format!("--shards {shards} is for {SHARDED}");
+            algorithms::fitting(&rule, chosen, |name| name == SHARDED)
+        }
+        (None, 1) => Ok(algorithms.to_vec()),
+        (None, groups) => algorithms::with_groups(groups, chosen, contract),
     }
-    Ok(fitting)
 }
 
 /// Checks that membership faults are used only with algorithms that support them.

@@ -22,6 +22,12 @@ pub(crate) struct SimFlags {
           hide_possible_values = true)]
     pub(crate) coordinator: Coordinator,
 
+    /// Replicated logs on each node, of raft and multipaxos. They fail together with its process, its disk and its links, share the
+    /// operations, and rest when they are idle
+    #[arg(long, value_name = "N", conflicts_with_all = ["coordinator", "shards", "playground"],
+          value_parser = value::count::<u16>(1..=64))]
+    pub(crate) groups: Option<u16>,
+
     /// Shards of twophase, each a Raft group. A machine holds replicas of several, which fail together with it and with its disk
     #[arg(long, value_name = "N", conflicts_with_all = ["coordinator", "playground"],
           value_parser = value::count::<u16>(1..=64))]

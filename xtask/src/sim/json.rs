@@ -29,6 +29,9 @@ pub(crate) struct Run {
     /// Over how many replicated shards; left out without them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shards: Option<u16>,
+    /// How many groups each node had; left out without `--groups`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) groups: Option<u16>,
     /// Whether the faults stay within the algorithm's assumptions.
     pub(crate) assumptions: Assumptions,
     /// How many seeds were run.
@@ -151,7 +154,8 @@ impl Run {
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let over = self.shards.map(|shards| format!(" --shards {shards}"));
-        let over = over.unwrap_or_default();
+        let groups = self.groups.map(|groups| format!(" --groups {groups}"));
+        let over = over.or(groups).unwrap_or_default();
         writeln!(f, "{}{over}: {}", self.algorithm, self.summary())?;
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
         let mut struck = self.faults.clone();

@@ -4,7 +4,7 @@ mod json;
 mod seeds;
 
 use crate::{
-    algorithms,
+    algorithms::{self, Catalogue},
     exit_status::{DONE, FAILED, one_line, refusal},
     flags::{Coordinator, SimFlags},
     playground::{self, Opening},
@@ -36,7 +36,12 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         trace: flags.trace,
         ..Settings::default()
     };
-    let chosen = algorithms::chosen(&flags.algorithm, &R::names())?;
+    let catalogue = Catalogue::of::<R>();
+    let mut chosen = catalogue.chosen(&flags.algorithm)?;
+    if let Some(groups) = flags.groups {
+        let contract = |name: &str| catalogue.contract(name);
+        chosen = algorithms::with_groups(groups.into(), (&flags.algorithm, &chosen), contract)?;
+    }
     possible(flags, &chosen)?;
     let mut all = Simulation::default();
     for name in chosen {
@@ -205,6 +210,9 @@ impl One<'_> {
         if let Some(shards) = self.flags.shards {
             line.push_str(&format!(" --shards {shards}"));
         }
+        if let Some(groups) = self.flags.groups {
+            line.push_str(&format!(" --groups {groups}"));
+        }
         if let Some(nodes) = self.flags.nodes {
             line.push_str(&format!(" --nodes {nodes}"));
         }
@@ -227,7 +235,7 @@ impl One<'_> {
     ) {
         let seeds = self.seeds();
         let count = seeds.end - seeds.start;
-        let shards = self.flags.shards;
+        let (shards, groups) = (self.flags.shards, self.flags.groups);
         let name = shards.map_or(A::NAME, |_| TwoPhase::NAME);
         let mut progress = Progress::new(name, count, "seeds");
         let mut tally = Tally::default();
@@ -236,9 +244,16 @@ impl One<'_> {
         }
         let spent = seeds::each(
             seeds,
-            |seed| match shards {
-                Some(shards) => ready_made::simulate_shards(seed, settings, shards),
-                None => ready_made::simulate::<A>(seed, settings),
+            |seed| {
+                if const { ready_made::is_hosted::<A>() }
+                    && let Some(groups) = groups
+                {
+                    return ready_made::simulate_groups::<A>(seed, settings, groups);
+                }
+                match shards {
+                    Some(shards) => ready_made::simulate_shards(seed, settings, shards),
+                    None => ready_made::simulate::<A>(seed, settings),
+                }
             },
             |outcome| {
                 if self.flags.trace {
@@ -254,7 +269,7 @@ impl One<'_> {
         let mut run = tally.finish(name, assumptions, spent, |seed| {
             self.replay(name, faults, seed)
         });
-        run.shards = shards;
+        (run.shards, run.groups) = (shards, groups);
         progress.end(&run.summary());
         if !self.flags.json {
             crate::output::show!("{run}");

@@ -117,6 +117,7 @@ impl Tally {
         Run {
             algorithm: algorithm.to_owned(),
             shards: None,
+            groups: None,
             assumptions,
             seeds: self.seeds,
             events: self.events,

@@ -105,16 +105,8 @@ impl<A: Algorithm> World<A> {
         self.counts.syncs += 1;
         self.by_node[place].syncs += 1;
         node.syncs += 1;
-        let news = node.disk.end_sync(upto);
-        if news {
-            if let Some(process) = &mut node.process {
-                process.durable = Some(upto);
-            }
-            self.note(Some(place), || What::Synced { upto });
-            self.watched(place);
-            self.report_durable(place)?;
-            self.reclaim(place);
-            self.ready(place)?;
+        if node.disk.end_sync(upto) {
+            self.synced(place, upto)?;
         }
         let node = &mut self.nodes[place];
         if !self.by_hand
@@ -125,6 +117,18 @@ impl<A: Algorithm> World<A> {
             self.start_sync(place);
         }
         Ok(())
+    }
+
+    /// Records up to `upto` have become durable.
+    pub(crate) fn synced(&mut self, place: usize, upto: Lsn) -> Result<(), Violation> {
+        if let Some(process) = &mut self.nodes[place].process {
+            process.durable = Some(upto);
+        }
+        self.note(Some(place), || What::Synced { upto });
+        self.watched(place);
+        self.report_durable(place)?;
+        self.reclaim(place);
+        self.ready(place)
     }
 
     pub(super) fn report_durable(&mut self, place: usize) -> Result<(), Violation> {

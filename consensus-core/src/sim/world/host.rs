@@ -2,7 +2,7 @@
 //! [`Protocol::may_rest`](crate::Protocol::may_rest) promises.
 
 use super::{Due, World};
-use crate::{Algorithm, Boot, Input, Violation};
+use crate::{Algorithm, Boot, Input, NodeId, Violation};
 use alloc::{vec, vec::Vec};
 
 /// What one host knows of another.
@@ -26,6 +26,8 @@ pub(super) struct Host {
     signs: Vec<Sign>,
     /// The incarnation of each receiver: its memory begins with it.
     boots: Vec<Boot>,
+    /// What the last exchange has reported: to which place, and which node.
+    reported: Vec<(usize, NodeId)>,
 }
 
 impl Host {
@@ -62,8 +64,15 @@ impl<A: Algorithm> World<A> {
             timeout,
             signs: vec![sign; count * count],
             boots: vec![Boot(1); count],
+            reported: Vec::new(),
         });
         self.push(self.now, Due::Signs);
+    }
+
+    /// What the hosts have just reported, for the other groups on them: to which place, and which node.
+    pub(crate) fn take_reported(&mut self) -> Vec<(usize, NodeId)> {
+        let reported = self.host.as_mut().map(|host| &mut host.reported);
+        reported.map(core::mem::take).unwrap_or_default()
     }
 
     pub(super) fn exchange_signs(&mut self) -> Result<(), Violation> {
@@ -108,6 +117,7 @@ impl<A: Algorithm> World<A> {
                 }
             }
         }
+        host.reported.clone_from(&lost);
         self.push(now + every, Due::Signs);
         for (to, node) in lost {
             self.input(to, Input::Unreachable(node))?;

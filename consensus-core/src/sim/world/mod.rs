@@ -34,6 +34,7 @@ pub(crate) mod purpose {
     pub(crate) const OPERATOR: u64 = 10;
     pub(crate) const REPEAT: u64 = 11;
     pub(crate) const CRASH: u64 = 12;
+    pub(crate) const GROUPS: u64 = 13;
     pub(crate) const FAULT: u64 = 100;
 }
 

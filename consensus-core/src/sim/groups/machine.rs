@@ -1,0 +1,68 @@
+//! What all replicas on one machine have in common, and how a replica follows a change of it.
+
+use crate::{
+    Algorithm, Lsn, Violation,
+    fault::FaultKind,
+    sim::{disk::Keep, process::Node, world::World},
+};
+
+/// The state of a machine's process, clock and disk, as far as faults change it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Machine {
+    pub(super) is_up: bool,
+    paused: u32,
+    slow: u64,
+    clock_rate: u64,
+    is_full: bool,
+    slower_syncs: u64,
+    damage: Option<FaultKind>,
+}
+
+impl Machine {
+    /// The machine as one of its replicas finds it.
+    pub(super) fn of<A: Algorithm>(node: &Node<A>) -> Self {
+        Self {
+            is_up: node.process.is_some(),
+            paused: node.paused,
+            slow: node.slow,
+            clock_rate: node.clock.rate(),
+            is_full: node.disk.full,
+            slower_syncs: node.disk.slower,
+            damage: node.disk.damage,
+        }
+    }
+
+    /// Puts the replica at `place` of `world` on this machine, whose log holds its records up to `synced`.
+    pub(super) fn impose<A: Algorithm>(
+        self,
+        world: &mut World<A>,
+        place: usize,
+        synced: Lsn,
+    ) -> Result<(), Violation> {
+        let node = &mut world.nodes[place];
+        let before = Self::of(node);
+        (node.slow, node.disk.slower) = (self.slow, self.slower_syncs);
+        node.paused = node.paused.max(self.paused);
+        node.disk.damage = self.damage;
+        node.disk.full |= self.is_full;
+        let covered = synced.0.saturating_sub(node.disk.synced().0);
+        if !self.is_up {
+            world.crash(place, Some(Keep::Torn(covered)));
+        } else if !before.is_up {
+            world.start(place)?;
+        } else if covered > 0 {
+            node.disk.cover(synced);
+            world.synced(place, synced)?;
+        }
+        if world.nodes[place].clock.rate() != self.clock_rate {
+            world.skew(place, self.clock_rate);
+        }
+        if before.is_full && !self.is_full {
+            world.make_room(place);
+        }
+        for _ in self.paused..before.paused {
+            world.resume(place)?;
+        }
+        Ok(())
+    }
+}

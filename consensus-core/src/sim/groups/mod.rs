@@ -1,0 +1,317 @@
+//! Several groups on the same machines, as a host runs them.
+//!
+//! Each group is a world of its own, with its clients and its history, and all advance in one order of time. A fault strikes in one
+//! of them. What it does to a machine or a link is then done to the others at the same instant.
+
+mod machine;
+mod shared_log;
+
+use super::{
+    chance::{Chance, TraceHash},
+    faults::{Callback, Faults},
+    phases::{Phase, Phases},
+    run::{
+        Outcome, Settings, describe, draw_clients, draw_faults, draw_nodes, draw_options,
+        draw_world, refuse, violation_of,
+    },
+    trace::{TraceEvent, What},
+    workload::KeyValue,
+    world::{Step, Watch, World, purpose},
+};
+use crate::{
+    Algorithm, Contract, GroupId, Input, Members, NodeId, Time, Violation, fault::FaultKind,
+};
+use alloc::{boxed::Box, collections::VecDeque, format, vec::Vec};
+use core::{hash::Hasher as _, mem};
+use machine::Machine;
+use shared_log::SharedLog;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Runs one seed with `groups` replicated logs, each of which has a replica on every machine.
+///
+/// The replicas on a machine crash, pause and restart together, and have one clock and the same links. They have one log: a sync for
+/// one of them covers what the others wrote before, and a crash leaves a prefix of what all wrote. The machines exchange signs of
+/// life once for all groups, and a group that is idle [rests](crate::Protocol::may_rest).
+///
+/// The groups share the [operations](Settings::operations), and each history is checked by itself. A violation names its group.
+/// `adjust` changes the options that the seed has drawn, and `watch` gives the function that observes every step of a group.
+#[must_use]
+pub fn run_groups<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    groups: u16,
+    adjust: &dyn Fn(&mut A::Options),
+    watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
+) -> Outcome {
+    let mut shape = Chance::new(seed, purpose::SHAPE);
+    let mut outcome = Outcome {
+        seed,
+        nodes: draw_nodes(&mut shape, settings),
+        ..Outcome::default()
+    };
+    if groups == 0 || A::CONTRACT != Contract::ReplicatedLog {
+        return refuse(outcome, &"groups are replicated logs, one at least");
+    }
+    let members = match Members::new((1..=outcome.nodes as u16).map(NodeId)) {
+        Ok(members) => members,
+        Err(e) => return refuse(outcome, &e),
+    };
+    let world_config = draw_world(&mut shape);
+    let mut options = draw_options::<A>(seed, &members);
+    adjust(&mut options);
+    let needed = A::needed(&options, &members);
+    let budget = members.count().saturating_sub(needed);
+    let faults = draw_faults(seed, settings, A::outside(&options), budget);
+    outcome.drawn = describe(&options, &world_config, &faults);
+    let mut chance = Chance::new(seed, purpose::GROUPS);
+    // Signs of life are given a time-out of the algorithm.
+    let rest_after = A::timeouts(&options).map(|_| chance.below(4) as u8);
+    let mut all = Vec::new();
+    for group in 0..groups {
+        let (members, options) = (members.clone(), options.clone());
+        let mut world = match World::new(chance.bits(), members, options, world_config.clone()) {
+            Ok(world) => world,
+            Err(e) => return refuse(outcome, &e),
+        };
+        world.loses = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
+        world.trace = settings.trace.then(Vec::new);
+        world.watch = watch.map(|watch| watch(GroupId(group.into())));
+        world.rest_after = rest_after;
+        if group == 0 && rest_after.is_some() {
+            world.host(|_| {});
+        }
+        let workload = Box::new(KeyValue::draw(&mut shape));
+        let mut clients = draw_clients(&mut shape);
+        // Some groups have time to rest between their operations, while others keep the disk busy.
+        clients.think <<= chance.below(4);
+        let calm = Faults::draw(seed, &[], 0);
+        all.push(Phases::new(world, calm, workload, clients, needed));
+    }
+    let mut hosts = Hosts::new(all, faults, chance);
+    let whole = || hosts.whole(seed, settings, &mut outcome);
+    let result = catch_unwind(AssertUnwindSafe(whole));
+    let violation = result.unwrap_or_else(|panic| Err(violation_of(panic)));
+    hosts.finish(violation.err(), outcome)
+}
+
+/// The machines, and the groups on them.
+struct Hosts<A: Algorithm> {
+    groups: Vec<Phases<A>>,
+    /// Lent to the group whose turn it is.
+    faults: Faults,
+    machines: Vec<(Machine, SharedLog)>,
+    /// Groups that have changed, and whose faults, clients and neighbours have yet to react.
+    changed: VecDeque<usize>,
+    /// The group whose turn it is, or was last.
+    turn: Option<usize>,
+    now: Time,
+    chance: Chance,
+    trace: Vec<TraceEvent>,
+    /// The group of the last event in the trace.
+    traced: Option<usize>,
+}
+
+impl<A: Algorithm> Hosts<A> {
+    fn new(groups: Vec<Phases<A>>, faults: Faults, chance: Chance) -> Self {
+        let machine = |node| (Machine::of(node), SharedLog::new(groups.len()));
+        Self {
+            machines: groups[0].world.nodes.iter().map(machine).collect(),
+            groups,
+            faults,
+            changed: VecDeque::new(),
+            turn: None,
+            now: Time::default(),
+            chance,
+            trace: Vec::new(),
+            traced: None,
+        }
+    }
+
+    /// Runs the phases of all groups, each phase at the same time, and adds the checks of their histories to `outcome`.
+    fn whole(
+        &mut self,
+        seed: u64,
+        settings: &Settings,
+        outcome: &mut Outcome,
+    ) -> Result<(), Violation> {
+        let count = self.groups.len();
+        for group in 0..count {
+            let later = (count - 1 - group) as u64;
+            let share = Settings {
+                operations: (settings.operations + later) / count as u64,
+                ..settings.clone()
+            };
+            self.turn = Some(group);
+            self.groups[group].begin(self.chance.bits(), &share)?;
+            self.end_turn(group);
+        }
+        // A fault aims at the leader of the group in which it strikes.
+        for (at, strike) in self.faults.first_strikes(0) {
+            let group = self.chance.below(count as u64) as usize;
+            self.groups[group].world.call_at(at, strike.word());
+        }
+        self.until(Phase::Lingering)?;
+        for group in 0..count {
+            self.with(group, &mut |phases| phases.begin_liveness(seed, settings))?;
+        }
+        self.until(Phase::Over)?;
+        for (group, phases) in self.groups.iter_mut().enumerate() {
+            self.turn = Some(group);
+            for (property, checks) in phases.judge(settings)? {
+                *outcome.checks.entry(property).or_default() += checks;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs until every group has reached `phase`.
+    fn until(&mut self, phase: Phase) -> Result<(), Violation> {
+        self.changed.extend(0..self.groups.len());
+        self.settle()?;
+        while self.groups.iter().any(|group| group.phase < phase) {
+            let due = self.groups.iter().zip(0..);
+            let due = due.filter_map(|(phases, group)| Some((phases.world.next()?, group)));
+            let Some((at, group)) = due.min() else {
+                return Ok(());
+            };
+            self.now = at;
+            self.step(group)?;
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, group: usize) -> Result<(), Violation> {
+        let mut step = Step::Idle;
+        self.with(group, &mut |phases| {
+            step = phases.step()?;
+            Ok(())
+        })?;
+        if let Step::Called(word) = step
+            && matches!(Callback::read(word), Callback::Strike(_) | Callback::End(_))
+        {
+            let network = self.groups[group].world.network.clone();
+            for other in &mut self.groups {
+                other.world.network.follow(&network);
+            }
+        }
+        self.spread(group)?;
+        for (place, lost) in self.groups[0].world.take_reported() {
+            for other in 1..self.groups.len() {
+                self.change(other, &mut |world| {
+                    world.input(place, Input::Unreachable(lost)).map(drop)
+                })?;
+            }
+        }
+        self.settle()
+    }
+
+    fn settle(&mut self) -> Result<(), Violation> {
+        while let Some(group) = self.changed.pop_front() {
+            self.with(group, &mut Phases::react)?;
+            self.spread(group)?;
+        }
+        Ok(())
+    }
+
+    /// What has happened to the machines of `group` happens to the other replicas on them.
+    fn spread(&mut self, group: usize) -> Result<(), Violation> {
+        for place in 0..self.machines.len() {
+            let world = &self.groups[group].world;
+            let (node, (before, log)) = (&world.nodes[place], &mut self.machines[place]);
+            let (machine, synced) = (Machine::of(node), node.disk.synced());
+            if machine == *before && synced <= log.synced(group) {
+                continue;
+            }
+            if before.is_up && !machine.is_up {
+                let may_lose = world.loses != (false, false);
+                log.crash(group, synced, may_lose.then_some(&mut self.chance));
+            } else {
+                log.sync(group, synced);
+            }
+            *before = machine;
+            for other in 0..self.groups.len() {
+                let node = &self.groups[other].world.nodes[place];
+                let synced = self.machines[place].1.synced(other);
+                if Machine::of(node) != machine || node.disk.synced() < synced {
+                    self.change(other, &mut |world| machine.impose(world, place, synced))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Does something to a group that it has not caused.
+    fn change(
+        &mut self,
+        group: usize,
+        change: &mut dyn FnMut(&mut World<A>) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        self.changed.push_back(group);
+        self.with(group, &mut |phases| change(&mut phases.world))
+    }
+
+    /// Gives a group its turn, now.
+    fn with(
+        &mut self,
+        group: usize,
+        work: &mut dyn FnMut(&mut Phases<A>) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        self.turn = Some(group);
+        let phases = &mut self.groups[group];
+        phases.world.now = self.now.as_nanos();
+        mem::swap(&mut phases.faults, &mut self.faults);
+        let result = work(phases);
+        mem::swap(&mut phases.faults, &mut self.faults);
+        self.end_turn(group);
+        result
+    }
+
+    /// What a group has written joins the logs of the machines, and what it has done the trace.
+    fn end_turn(&mut self, group: usize) {
+        let world = &mut self.groups[group].world;
+        for (node, (_, log)) in world.nodes.iter().zip(&mut self.machines) {
+            log.write(group, node.disk.last());
+        }
+        let Some(trace) = world.trace.as_mut().filter(|trace| !trace.is_empty()) else {
+            return;
+        };
+        if self.traced.replace(group) != Some(group) {
+            self.trace.push(TraceEvent {
+                at: self.now,
+                node: NodeId(0),
+                what: What::Note(format!("group {group}:")),
+            });
+        }
+        self.trace.append(trace);
+    }
+
+    /// Adds up all groups.
+    fn finish(mut self, violation: Option<Violation>, mut outcome: Outcome) -> Outcome {
+        let group = self.turn.unwrap_or_default();
+        // A panic has cut the turn short.
+        self.end_turn(group);
+        outcome.violation = violation.map(|violation| Violation {
+            detail: format!("in group {group}: {}", violation.detail),
+            ..violation
+        });
+        let mut hash = TraceHash::default();
+        for mut phases in self.groups {
+            let mut own = Outcome::default();
+            own.count(&phases);
+            // After a panic the faults are still lent.
+            own.faults = mem::take(&mut phases.faults.fired);
+            outcome.add(&own);
+            self.faults.collect(&phases.world);
+            hash.write_u64(phases.world.trace_hash());
+        }
+        outcome.add(&Outcome {
+            faults: self.faults.fired,
+            ..Outcome::default()
+        });
+        Outcome {
+            trace_hash: hash.finish(),
+            trace: self.trace,
+            ..outcome
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The order in which the groups of one machine have written to its log. A sync and a crash both keep a prefix of it.
+
+use crate::{Lsn, sim::chance::Chance};
+use alloc::{collections::VecDeque, vec, vec::Vec};
+
+#[derive(Clone, Debug)]
+pub(super) struct SharedLog {
+    /// Records that a crash may lose, oldest first, each with its group.
+    unsynced: VecDeque<(usize, Lsn)>,
+    /// The newest record of each group.
+    last: Vec<Lsn>,
+    /// The newest durable one.
+    synced: Vec<Lsn>,
+}
+
+impl SharedLog {
+    pub(super) fn new(groups: usize) -> Self {
+        Self {
+            unsynced: VecDeque::new(),
+            last: vec![Lsn::ZERO; groups],
+            synced: vec![Lsn::ZERO; groups],
+        }
+    }
+
+    /// The newest durable record of `group`.
+    pub(super) fn synced(&self, group: usize) -> Lsn {
+        self.synced[group]
+    }
+
+    /// `group` has written its records up to `last`.
+    pub(super) fn write(&mut self, group: usize, last: Lsn) {
+        while self.last[group] < last {
+            self.last[group] = self.last[group].next();
+            self.unsynced.push_back((group, self.last[group]));
+        }
+    }
+
+    /// The records of `group` up to `upto` are durable, and so is everything that was written before them.
+    pub(super) fn sync(&mut self, group: usize, upto: Lsn) {
+        while self.synced[group] < upto
+            && let Some((writer, lsn)) = self.unsynced.pop_front()
+        {
+            self.synced[writer] = lsn;
+        }
+    }
+
+    /// A crash has left `group` its records up to `kept`. The log ends somewhere before its next one: where `chance` draws, and
+    /// without it as late as possible. What is left counts as [synced](Self::synced).
+    pub(super) fn crash(&mut self, group: usize, kept: Lsn, chance: Option<&mut Chance>) {
+        self.write(group, kept);
+        self.sync(group, kept);
+        let of_others = self.unsynced.iter();
+        let in_doubt = of_others.take_while(|(writer, _)| *writer != group).count();
+        let left = chance.map_or(in_doubt, |chance| match chance.one_in(1, 2) {
+            true => 0,
+            false => chance.within(0..=in_doubt as u64) as usize,
+        });
+        for (writer, lsn) in self.unsynced.drain(..).take(left) {
+            self.synced[writer] = lsn;
+        }
+        self.last.clone_from(&self.synced);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::collections::BTreeSet;
+
+    /// Written in the order a1 b1 a2 b2 b3 c1 a3 c2.
+    fn interleaved() -> SharedLog {
+        let mut log = SharedLog::new(3);
+        for (group, last) in [(0, 1), (1, 1), (0, 2), (1, 3), (2, 1), (0, 3), (2, 2)] {
+            log.write(group, Lsn(last));
+        }
+        log
+    }
+
+    fn synced(log: &SharedLog) -> [u64; 3] {
+        [0, 1, 2].map(|group| log.synced(group).0)
+    }
+
+    #[test]
+    fn a_sync_covers_what_any_group_wrote_before_and_nothing_later() {
+        let mut log = interleaved();
+        log.sync(2, Lsn(1));
+        assert_eq!(synced(&log), [2, 3, 1]);
+        log.sync(1, Lsn(2));
+        assert_eq!(synced(&log), [2, 3, 1]);
+    }
+
+    #[test]
+    fn a_crash_leaves_any_prefix_that_fits_what_one_group_has_kept() {
+        let left = |seed| {
+            let mut log = interleaved();
+            log.crash(0, Lsn(2), Some(&mut Chance::new(seed, 0)));
+            synced(&log)
+        };
+        let all: BTreeSet<_> = (0..100).map(left).collect();
+        assert_eq!(all, [[2, 1, 0], [2, 2, 0], [2, 3, 0], [2, 3, 1]].into());
+    }
+
+    #[test]
+    fn numbers_of_lost_records_are_used_again() {
+        let mut log = interleaved();
+        log.crash(1, Lsn(1), None);
+        assert_eq!(synced(&log), [2, 1, 0]);
+        log.write(2, Lsn(1));
+        log.write(1, Lsn(2));
+        log.sync(1, Lsn(2));
+        assert_eq!(synced(&log), [2, 2, 1]);
+    }
+}

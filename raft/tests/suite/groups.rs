@@ -1,0 +1,150 @@
+//! Several groups on the same simulated machines: that they keep every promise, and that they really fail together.
+
+use consensus_core::{
+    GroupId, Lsn, NodeId, Time,
+    sim::{Outcome, Settings, Watch, World, run_groups},
+};
+use raft::Raft;
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+
+const GROUPS: u16 = 4;
+
+/// A replica as it was last seen.
+#[derive(Clone, Copy, Default)]
+struct Replica {
+    is_up: bool,
+    rests: bool,
+    last: Lsn,
+    synced: Lsn,
+}
+
+/// What the replicas of one machine were seen to do.
+#[derive(Default)]
+struct Machine {
+    replicas: BTreeMap<GroupId, Replica>,
+    /// Records that no replica has seen durable, in the order in which they were written.
+    written: Vec<(GroupId, Lsn)>,
+    /// When it was last looked at.
+    at: Time,
+}
+
+#[derive(Default, Debug)]
+struct Counts {
+    crashes: u64,
+    /// Crashes in which more than one group lost records.
+    common_losses: u64,
+    /// Moments at which one replica of a machine rested, and another did not.
+    some_rest: u64,
+}
+
+impl Machine {
+    fn see(&mut self, group: GroupId, world: &World<Raft>, node: NodeId, counts: &mut Counts) {
+        if std::mem::replace(&mut self.at, world.now()) < world.now() {
+            self.check(counts);
+        }
+        let replica = self.replicas.entry(group).or_default();
+        let protocol = world.protocol(node);
+        replica.is_up = protocol.is_some();
+        replica.rests = protocol.is_some_and(Raft::is_resting);
+        let mut last = replica.synced;
+        for (lsn, _, is_synced) in world.records(node) {
+            if lsn > replica.last {
+                self.written.push((group, lsn));
+            }
+            replica.synced = if is_synced { lsn } else { replica.synced };
+            last = lsn;
+        }
+        replica.last = last;
+    }
+
+    /// Once everything that happens at one instant has happened.
+    fn check(&mut self, counts: &mut Counts) {
+        let replicas = || self.replicas.values();
+        let is_up = replicas().any(|replica| replica.is_up);
+        assert!(
+            replicas().all(|replica| replica.is_up == is_up),
+            "a part of a machine is up"
+        );
+        let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced;
+        let durable = self.written.iter().take_while(|it| is_durable(it)).count();
+        let rest = self.written.split_off(durable);
+        assert!(
+            !rest.iter().any(is_durable),
+            "what is durable is no prefix of the log"
+        );
+        let resting = replicas().filter(|replica| replica.rests).count();
+        counts.some_rest += u64::from(0 < resting && resting < self.replicas.len());
+        if is_up {
+            self.written = rest;
+        } else {
+            counts.crashes += 1;
+            counts.common_losses += u64::from(rest.iter().any(|lost| lost.0 != rest[0].0));
+            self.written.clear();
+        }
+    }
+}
+
+#[test]
+fn groups_fail_together_with_their_machines_and_keep_every_promise() {
+    let (mut sum, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
+    for seed in 0..60 {
+        let machines = Rc::new(RefCell::new(BTreeMap::<NodeId, Machine>::new()));
+        let watch = |group| -> Watch<Raft> {
+            let (machines, counts) = (Rc::clone(&machines), Rc::clone(&counts));
+            Box::new(move |world, node| {
+                let mut machines = machines.borrow_mut();
+                let machine = machines.entry(node).or_default();
+                machine.see(group, world, node, &mut counts.borrow_mut());
+            })
+        };
+        let outcome = run_groups::<Raft>(seed, &Settings::default(), GROUPS, &|_| {}, Some(&watch));
+        assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
+        sum.add(&outcome);
+    }
+    sum.assert_busy(20, 8_000);
+    let counts = counts.borrow();
+    println!("{counts:?}");
+    assert!(
+        counts.crashes > 100 && counts.common_losses > 10 && counts.some_rest > 1_000,
+        "{counts:?}"
+    );
+}
+
+#[test]
+fn a_seed_decides_everything_and_a_trace_changes_nothing() {
+    let run = |seed, trace| {
+        let settings = Settings {
+            trace,
+            operations: 40,
+            ..Settings::default()
+        };
+        run_groups::<Raft>(seed, &settings, GROUPS, &|_| {}, None)
+    };
+    let traced = run(1, true);
+    assert_eq!(traced.trace_hash, run(1, false).trace_hash);
+    assert_ne!(traced.trace_hash, run(2, false).trace_hash);
+    assert!(traced.trace.is_sorted_by_key(|event| event.at));
+    let mut lines = traced.trace.iter().map(ToString::to_string);
+    assert!(lines.any(|line| line.ends_with("group 3:")));
+}
+
+#[cfg(feature = "faults")]
+#[test]
+fn planted_bugs_are_found_although_groups_share_their_syncs() {
+    use raft::{Options, PlantedBug};
+    for fault in [
+        PlantedBug::OwnAckBeforeSync,
+        PlantedBug::TermAndVoteApart,
+        PlantedBug::ShorterAppendTruncates,
+    ] {
+        let plant = |options: &mut Options| options.fault = Some(fault);
+        let found = (0..60).find_map(|seed| {
+            let outcome = run_groups::<Raft>(seed, &Settings::default(), GROUPS, &plant, None);
+            outcome
+                .violation
+                .filter(|violation| violation.property != "liveness")
+        });
+        let found = found.unwrap_or_else(|| panic!("{fault:?} survived"));
+        assert!(found.detail.starts_with("in group "), "{found}");
+    }
+}
