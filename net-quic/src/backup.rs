@@ -1,6 +1,6 @@
-//! Backups of a replicated log, taken while it serves.
+//! Backups of a replicated log, or of a store with [shards](Client::backup_shards), taken while it serves.
 //!
-//! A backup is one file: the whole state at one entry of the log, with the sessions of its clients, a manifest
+//! A backup of a log is one file: the whole state at one entry, with the sessions of its clients, a manifest
 //! and checksums. Every one is full, none builds on another. [`recovery`](crate::recovery) founds a new cluster
 //! on it.
 //!
@@ -17,9 +17,11 @@
 //! # }
 //! ```
 
+mod shards;
 mod target;
 
 pub use consensus_core::storage::snapshots::{Backup, SnapshotError};
+pub use shards::{RestoreError, ShardBackup};
 pub(crate) use target::Target;
 
 use crate::call::ClientRequest;
@@ -78,12 +80,31 @@ impl Default for BackupOptions {
 pub enum BackupError {
     /// The node has no data folder, or no replicated log.
     #[error(
-        "this node keeps no state that could be backed up: only raft and multipaxos do, and not in memory"
+        "this node keeps no state that could be backed up: only raft, multipaxos and shards do, and not in memory"
     )]
     NothingKept,
     /// Most nodes have groups of other numbers than 0, which is the one that is meant when none is named.
     #[error("these nodes have several groups: name the one to back up with `Client::group`")]
     NoGroup,
+    /// The nodes have shards, and no single log.
+    #[error("these nodes have shards: back them up with `Client::backup_shards`")]
+    HasShards,
+    /// A backup of shards is asked of other nodes, or is to be restored at them.
+    #[error("these nodes have no shards: name those of a store that has")]
+    NoShards,
+    /// The shards do not answer.
+    #[error("not every shard answers: each needs a majority of its replicas")]
+    ShardsUnled,
+    /// Each of several tries was refused, or ended by an election.
+    #[error(
+        "the shards could not be read at one moment: each needs a leader that stays until all is read; try again when they have"
+    )]
+    NoCut,
+    /// It was written while messages could be longer.
+    #[error(
+        "a key with its value is longer than a message may be: raise the limits of nodes and client to what they were"
+    )]
+    KeyTooLong,
     /// Nothing has ever been committed.
     #[error("the log is empty: there is nothing to back up")]
     Empty,
@@ -136,11 +157,7 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
         match read(target.written(), left.max(PAUSE)).await {
             Ok(bytes) if bytes.is_empty() => return Err(BackupError::Nonsense(node)),
             Ok(bytes) => {
-                target = blocking(move || {
-                    target.write(&bytes)?;
-                    Ok::<_, BackupError>(target)
-                })
-                .await?;
+                target = target.write_aside(bytes).await?;
                 moved = Instant::now();
             }
             Err(error @ CallError::Denied(_)) => return Err(error.into()),
@@ -148,10 +165,15 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
             // The file is still there when the connection is, or the node has been started again.
             Err(_) => sleep(PAUSE).await,
         }
-        let due = target.written() as f64 / options.bytes_per_second.max(1) as f64;
-        sleep_until(began + Duration::from_secs_f64(due)).await;
+        pace(began, target.written(), options).await;
     }
     Ok(target)
+}
+
+/// Waits until `written` bytes since `began` are within the limit.
+async fn pace(began: Instant, written: u64, options: &BackupOptions) {
+    let due = written as f64 / options.bytes_per_second.max(1) as f64;
+    sleep_until(began + Duration::from_secs_f64(due)).await;
 }
 
 /// The part of a node's status that is needed here.
@@ -166,6 +188,9 @@ struct Seen {
 
 fn seen(node: NodeId, status: &str) -> Result<Option<Seen>, BackupError> {
     let status: serde_json::Value = serde_json::from_str(status).unwrap_or_default();
+    if shards::has_shards(&status) {
+        return Err(BackupError::HasShards);
+    }
     let log = &status["log"];
     // A host shows its groups while it has no group 0.
     let groups = status["groups"]

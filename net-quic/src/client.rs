@@ -57,6 +57,11 @@ impl Drop for Inner {
 }
 
 impl Client {
+    /// The cluster that its certificate is of.
+    pub(crate) fn cluster(&self) -> consensus_core::ClusterId {
+        self.inner.connector.cluster()
+    }
+
     /// A client of another group on the same nodes, for nodes that [host](crate::node::Host) several. Everything that
     /// it is asked for is of that group: calls, sessions, members, backups, a node's status. All clients made of one
     /// share its connections, and each knows its own group's leader.

@@ -168,6 +168,10 @@ impl Connector {
         dialer.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(crate) const fn cluster(&self) -> consensus_core::ClusterId {
+        self.hello.cluster
+    }
+
     /// Ends every connection, and every attempt to connect.
     pub(crate) fn close(&self) {
         let sockets = self.sockets.lock();

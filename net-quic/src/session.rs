@@ -177,11 +177,20 @@ impl Client {
         query: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, SessionError> {
-        let session = Session::unopened(self, ClientId(0), SessionOptions::new(timeout));
-        let until = deadline::within(timeout);
+        self.read_with(query.into(), SessionOptions::new(timeout))
+            .await
+    }
+
+    pub(crate) async fn read_with(
+        &self,
+        query: Bytes,
+        options: SessionOptions,
+    ) -> Result<Bytes, SessionError> {
+        let session = Session::unopened(self, ClientId(0), options);
+        let until = deadline::within(options.timeout);
         let mut is_unknown = false;
         // Any number but 0, which opens a session.
-        let read = session.ask(Sequence(1), query.into(), until, &mut is_unknown);
+        let read = session.ask(Sequence(1), query, until, &mut is_unknown);
         read.await
     }
 }

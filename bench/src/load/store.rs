@@ -114,7 +114,7 @@ pub(super) fn outcome(answer: &Answer) -> Outcome {
         Ok(store::Outcome::Refused { .. }) => Outcome::Aborted,
         Ok(store::Outcome::Committed { .. } | store::Outcome::Values { .. }) => Outcome::Done,
         // The system answered, but with bytes that are no outcome.
-        Err(_) => Outcome::Failed,
+        _ => Outcome::Failed,
     }
 }
 

@@ -16,7 +16,7 @@ use alloc::{format, string::String};
 use core::ops::RangeInclusive;
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
-    const NAME: &'static str = "sharded";
+    const NAME: &'static str = super::NAME;
     const CONTRACT: Contract = Contract::AtomicCommit;
     const EXPECTED: &'static [&'static str] = C::EXPECTED;
     const READMITS: bool = G::READMITS;

@@ -42,6 +42,11 @@
 //!    often for that, a transaction locks all keys, and the read gets what that has found.
 //! 4. A leader answers a read only when its group has proved that it still leads.
 //!
+//! # Reading everything
+//!
+//! A [cut](store::Operation::Cut) fixes all keys at one moment, and [scans](store::Operation::Scan) read it while others write. Backups
+//! are made so.
+//!
 //! # A machine whose disk is lost
 //!
 //! It is readmitted as a node of one replicated log is: removed, added as a learner with its new disk, started, and promoted. Any
@@ -85,6 +90,9 @@ use crate::{
 };
 use alloc::boxed::Box;
 use bytes::Bytes;
+
+/// The [name](crate::Algorithm::NAME) of every [`Sharded`], as the status of a node shows it.
+pub const NAME: &str = "sharded";
 
 /// Any commit protocol whose nodes can all coordinate.
 pub trait CommitAlgorithm:
@@ -211,4 +219,6 @@ pub enum PlantedBug {
     ReadOnce,
     /// A host that wrote nothing answers without proof that it still leads.
     UnprovenLeader,
+    /// A cut is made while transactions are under way.
+    CutDoesNotWait,
 }

@@ -1,7 +1,8 @@
 //! The file that a backup is written to.
 
-use super::{Backup, BackupError};
-use crate::naming;
+use super::{Backup, BackupError, SnapshotError};
+use crate::{naming, snapshots::blocking};
+use bytes::Bytes;
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Write as _},
@@ -86,17 +87,31 @@ impl Target {
         Ok(())
     }
 
+    /// As [`write`](Self::write), on a thread that may wait for the disk.
+    pub(super) async fn write_aside(mut self, bytes: Bytes) -> Result<Self, BackupError> {
+        blocking(move || self.write(&bytes).map(|()| self)).await
+    }
+
     /// Reads all of it once more, and names it.
-    pub(crate) fn finish(mut self) -> Result<Backup, BackupError> {
+    pub(crate) fn finish(self) -> Result<Backup, BackupError> {
+        let (backup, file) = self.finish_with(Backup::verify_open)?;
+        Ok(backup.moved_to(&file))
+    }
+
+    /// The same for a file that `verify` reads. Also returns its name.
+    pub(super) fn finish_with<B>(
+        mut self,
+        verify: fn(File, &Path) -> Result<B, SnapshotError>,
+    ) -> Result<(B, PathBuf), BackupError> {
         self.out.sync_all().map_err(|error| self.failed(error))?;
         // Not by its name: CIFS refuses that while the file is locked.
         let out = self.out.try_clone().map_err(|error| self.failed(error))?;
-        let backup = Backup::verify_open(out, &self.part)?;
+        let backup = verify(out, &self.part)?;
         let named = fs::rename(&self.part, &self.place);
         named.map_err(|error| self.failed(error))?;
         self.is_finished = true;
         self.named(naming::sync_name(&self.place))?;
-        Ok(backup.moved_to(&self.file))
+        Ok((backup, self.file.clone()))
     }
 
     /// The backup is whole and has its name, which may not be durable yet.

@@ -1,7 +1,7 @@
 //! Flags of the commands that operate a cluster.
 
 use super::value;
-use clap::Args;
+use clap::{Args, builder::ArgPredicate};
 use consensus_core::{
     Boot, NodeId,
     contract::atomic_commit::{Outcome, Transaction},
@@ -116,9 +116,18 @@ pub(crate) struct FoundFlags {
     #[command(flatten)]
     pub(crate) at: At,
 
-    /// The protocol
-    #[arg(long, value_name = "NAME", default_value = "raft")]
+    /// The protocol; twophase with --shards
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "raft",
+        default_value_if("shards", ArgPredicate::IsPresent, "twophase")
+    )]
     pub(crate) algorithm: String,
+
+    /// Shards of twophase, each a Raft group with a replica on every node
+    #[arg(long, value_name = "N", value_parser = value::count::<u16>(1..=64))]
+    pub(crate) shards: Option<u16>,
 
     /// Make no data folders: `node --format` makes each one at its machine
     #[arg(long)]
@@ -196,9 +205,9 @@ impl FromStr for MovedNode {
     }
 }
 
-/// Takes a backup of a running cluster (raft, multipaxos), or verifies one.
+/// Takes a backup of a running cluster (raft, multipaxos, shards), or verifies one.
 ///
-/// It is one file with the whole state, the clients' sessions, a manifest and checksums. It contains
+/// It is one file with the whole state and checksums; that of a log has the clients' sessions too. It contains
 /// everything that was acknowledged before the command began. Every backup is full. The cluster serves
 /// meanwhile.
 ///
@@ -228,7 +237,7 @@ pub(crate) struct BackupFlags {
     #[arg(long, value_name = "N", conflicts_with = "verify")]
     pub(crate) group: Option<u32>,
 
-    /// Take it from this node; by default from the follower that is most up to date
+    /// Take it from this node; by default from the follower that is most up to date. Not for shards
     #[arg(long, value_name = "N")]
     pub(crate) node: Option<u16>,
 
@@ -242,7 +251,10 @@ pub(crate) struct BackupFlags {
 /// It has an identity of its own: nodes and certificates of the old cluster cannot connect to it. The number
 /// of nodes is free. DIR gets the same files as from `found`.
 ///
-/// Exit status: 0; 2 when it cannot be founded.
+/// A backup of shards is written into a new cluster that runs: make that with `found --shards`, start it, and name it with
+/// --config.
+///
+/// Exit status: 0; 2 when it cannot be restored.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreFlags {
     /// The backup
@@ -250,15 +262,48 @@ pub(crate) struct RestoreFlags {
     pub(crate) file: PathBuf,
 
     /// The folder for the new cluster; must not exist yet
-    #[arg(value_name = "DIR")]
-    pub(crate) directory: PathBuf,
+    #[arg(value_name = "DIR", required_unless_present_any = ["config", "cluster"])]
+    pub(crate) directory: Option<PathBuf>,
 
-    #[command(flatten)]
-    pub(crate) at: At,
+    /// Addresses of the nodes, separated by commas: the first is node 1. IP addresses or host names, with ports
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        required_unless_present = "config"
+    )]
+    pub(crate) at: Vec<HostAddress>,
 
     /// The protocol, raft or multipaxos; by default that of the old cluster
     #[arg(long, value_name = "NAME")]
     pub(crate) algorithm: Option<String>,
+
+    /// For a backup of shards: the configuration of any node of the new cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["directory", "at", "algorithm", "cluster"])]
+    pub(crate) config: Option<PathBuf>,
+
+    /// With --config: the folder with the operator's certificate; by default the folder of the authority in the configuration
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["directory", "cluster"])]
+    pub(crate) operator: Option<PathBuf>,
+
+    /// In place of --config, with --at, for nodes of your own service: the folder of its `ClusterDir`
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["directory", "algorithm"])]
+    pub(crate) cluster: Option<PathBuf>,
+}
+
+impl RestoreFlags {
+    /// The new cluster, if it runs already.
+    pub(crate) fn nodes(&self) -> Nodes {
+        let founders = self.at.iter().cloned();
+        Nodes {
+            config: self.config.clone(),
+            operator: self.operator.clone(),
+            service: ServiceNodes {
+                cluster: self.cluster.clone(),
+                at: founders.map(|host| NodeAt { node: None, host }).collect(),
+            },
+        }
+    }
 }
 
 /// Founds a new cluster from the remaining nodes when most are lost for good.

@@ -1,6 +1,6 @@
 //! `cargo xtask backup` and `cargo xtask restore`.
 
-use super::{layout, reach};
+use super::{layout, reach, restore_shards};
 use crate::{
     algorithms,
     exit_status::{DONE, FAILED, INTERRUPTED, refusal, refused},
@@ -15,7 +15,7 @@ use bench::{
 use consensus_core::{Contract, NodeId, runtime::Runnable};
 use net_quic::{
     ClusterDir,
-    backup::{Backup, BackupOptions, SnapshotError},
+    backup::{Backup, BackupError, BackupOptions, ShardBackup, SnapshotError},
     recovery::{self, RecoveryError},
 };
 use std::{net::SocketAddr, path::Path, sync::atomic::AtomicBool};
@@ -43,18 +43,30 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
             Some(reach) => reach::group(&Config::read(&reach.config)?, flags.group)?,
             None => reach::service_group(&client, flags.group).await?,
         };
-        let taken = client.group(group).backup(&flags.file, &options).await;
-        show(&taken.map_err(refused)?);
+        let client = client.group(group);
+        match client.backup(&flags.file, &options).await {
+            Err(BackupError::HasShards) if flags.node.is_some() => {
+                return Err(refusal(
+                    "--node is for a replicated log: shards are read at their leaders",
+                ));
+            }
+            Err(BackupError::HasShards) => {
+                let taken = client.backup_shards(&flags.file, &options).await;
+                show_shards(&taken.map_err(refused)?);
+            }
+            taken => show(&taken.map_err(refused)?),
+        }
         Ok(DONE)
     })
 }
 
 fn verify(file: &Path) -> anyhow::Result<u8> {
-    match Backup::verify(file) {
-        Ok(whole) => {
-            show(&whole);
-            Ok(DONE)
-        }
+    let verified = match ShardBackup::is_in(file) {
+        true => ShardBackup::verify(file).map(|whole| show_shards(&whole)),
+        false => Backup::verify(file).map(|whole| show(&whole)),
+    };
+    match verified {
+        Ok(()) => Ok(DONE),
         Err(error @ SnapshotError::Damaged { .. }) => {
             crate::output::eshowln!("problem: {}", spoilt(&error));
             Ok(FAILED)
@@ -87,13 +99,41 @@ fn show(backup: &Backup) {
     );
 }
 
+fn show_shards(backup: &ShardBackup) {
+    crate::output::showln!(
+        "{} is whole: {} bytes, {} keys of the {} shards of cluster {}",
+        backup.file().display(),
+        backup.bytes(),
+        backup.keys(),
+        backup.shards(),
+        backup.cluster()
+    );
+}
+
 /// The command.
 ///
 /// # Errors
-/// A refusal when no cluster is founded.
+/// A refusal when the backup is not restored.
 pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
-    let backup = Backup::verify(&flags.file).map_err(|error| refusal(spoilt(&error)))?;
-    let places = layout::places(&flags.at.at)?;
+    let (file, unusable) = (flags.file.display(), |error| refusal(spoilt(&error)));
+    if ShardBackup::is_in(&flags.file) {
+        let backup = ShardBackup::verify(&flags.file).map_err(unusable)?;
+        if flags.directory.is_some() {
+            return Err(refusal(format!(
+                "{file} is a backup of shards: make the new cluster with `found DIR --shards {} --at …`, start its nodes, and name it \
+                 with --config",
+                backup.shards()
+            )));
+        }
+        return restore_shards::restore(&backup, &flags.nodes());
+    }
+    let backup = Backup::verify(&flags.file).map_err(unusable)?;
+    let Some(dir) = &flags.directory else {
+        return Err(refusal(format!(
+            "{file} is a backup of a replicated log, from which a new cluster is founded: name its folder, and its nodes with --at"
+        )));
+    };
+    let places = layout::places(&flags.at)?;
     // Only the epochs of Multi-Paxos, its ballots, contain a node.
     let has_owner = backup.manifest().epoch.to_words()[1] > 0;
     let usual = if has_owner { "multipaxos" } else { "raft" };
@@ -103,7 +143,7 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         let mut restore = Restore {
             stopped,
             backup: &backup,
-            dir: &flags.directory,
+            dir,
             places: &places,
             result: None,
         };
@@ -119,7 +159,7 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         Err(RecoveryError::Stopped) => return Ok(INTERRUPTED),
         founded => founded.map_err(refused)?,
     };
-    layout::finish(&cluster, &flags.directory, name, &flags.at.at)?;
+    layout::finish(&cluster, dir, (name, None), &flags.at)?;
     Ok(DONE)
 }
 

@@ -89,6 +89,7 @@ async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow:
         store::Outcome::Refused { reason } => {
             Err(refusal(format!("refused: {}", reason.escape_ascii())))
         }
+        other => Err(refusal(format!("an unexpected result: {other:?}"))),
     }
 }
 

@@ -4,6 +4,7 @@ use crate::{
     algorithms,
     exit_status::{DONE, refusal, refused},
     flags::FoundFlags,
+    node::SHARDED,
     quoted::quoted,
 };
 use bench::algorithms::Registry;
@@ -27,6 +28,11 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
         let (name, known) = (&flags.algorithm, R::names().join(", "));
         refusal(format!("algorithm `{name}` is none of {known}"))
     })?;
+    if flags.shards.is_some() && name != SHARDED {
+        return Err(refusal(format!(
+            "--shards is for {SHARDED}; {name} has none"
+        )));
+    }
     let places = places(hosts)?;
     if dir.exists() {
         return Err(refusal(format!(
@@ -35,7 +41,7 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
         )));
     }
     let cluster = ClusterDir::open_or_create(dir, &places).map_err(refused)?;
-    finish(&cluster, dir, name, hosts)?;
+    finish(&cluster, dir, (name, flags.shards), hosts)?;
     if flags.disks_later {
         without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(
@@ -79,10 +85,12 @@ pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
 pub(super) fn finish(
     cluster: &ClusterDir,
     dir: &Path,
-    algorithm: &str,
+    (algorithm, shards): (&str, Option<u16>),
     hosts: &[HostAddress],
 ) -> anyhow::Result<()> {
     let nodes = || (1..).map(NodeId).zip(hosts);
+    let shards = shards.map(|shards| format!("shards = {shards}\n"));
+    let shards = shards.unwrap_or_default();
     let mut peers = String::new();
     for (node, host) in nodes() {
         let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
@@ -94,7 +102,7 @@ pub(super) fn finish(
     for (node, host) in nodes() {
         let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
         let text = format!(
-            "algorithm = \"{algorithm}\"\nnode = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
+            "algorithm = \"{algorithm}\"\n{shards}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
              [identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\nauthority = \"ca.pem\"\n{peers}",
             listen(host)
         );

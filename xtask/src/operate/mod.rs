@@ -10,6 +10,7 @@ mod membership;
 mod newcomer;
 mod reach;
 mod recover;
+mod restore_shards;
 mod transactions;
 
 pub(crate) use backup::{backup, restore};

@@ -54,7 +54,7 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
         return Ok(INTERRUPTED);
     }
     if let (Some(cluster), Some(into)) = (founded?, &flags.into) {
-        layout::finish(&cluster, into, name, &flags.at)?;
+        layout::finish(&cluster, into, (name, None), &flags.at)?;
     }
     Ok(DONE)
 }

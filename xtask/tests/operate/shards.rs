@@ -1,14 +1,15 @@
-//! Nodes with replicated shards: each of them may lose its disk.
+//! Nodes with replicated shards: each of them may lose its disk, and a backup brings back what all have lost.
 
-use super::cluster::{Cluster, Folder, PATIENCE, until_all};
+use super::cluster::{Cluster, Folder, PATIENCE, listed, places, until_all};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire as _, kv,
     service::Answer,
-    sharded::store::{Operation, Outcome, Step},
+    sharded::store::{Item, Operation, Outcome, Step},
 };
 use net_quic::Client;
 use std::{fs, time::Duration};
+use tokio::task::block_in_place;
 
 const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
@@ -25,13 +26,17 @@ async fn call(client: &Client, node: u16, operation: &Operation) -> Outcome {
     }
 }
 
-async fn pay(client: &Client, node: u16) {
+fn payment() -> Operation {
     let steps = ACCOUNTS.map(|key| Step::Add {
         key: key.into(),
         amount: 1,
     });
     let steps = steps.into();
-    let outcome = call(client, node, &Operation::Transact { steps }).await;
+    Operation::Transact { steps }
+}
+
+async fn pay(client: &Client, node: u16) {
+    let outcome = call(client, node, &payment()).await;
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
 }
 
@@ -71,12 +76,7 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
         !status["leader"].is_null()
     })
     .await;
-    let keys = ACCOUNTS.map(Bytes::from).into();
-    let Outcome::Values { items } =
-        call(&cluster.client("client"), 3, &Operation::Read { keys }).await
-    else {
-        panic!("no values");
-    };
+    let items = read(&cluster.client("client"), ACCOUNTS.map(Bytes::from).into()).await;
     let values: Vec<_> = items.into_iter().map(|item| item.value).collect();
     assert_eq!(values, vec![Some(Bytes::from("6")); ACCOUNTS.len()]);
 }
@@ -98,4 +98,79 @@ async fn an_operator_writes_and_reads_a_key() {
     assert!(kv(1, &["colour"]).contains("`colour` has no value"));
     assert!(kv(0, &["colour", "blue"]).contains("written as transaction "));
     assert!(kv(0, &["colour"]).contains("blue"));
+}
+
+async fn read(client: &Client, keys: Vec<Bytes>) -> Vec<Item> {
+    match call(client, 3, &Operation::Read { keys }).await {
+        Outcome::Values { items } => items,
+        other => panic!("no values: {other:?}"),
+    }
+}
+
+/// Every payment adds to all accounts, so they are equal at any moment.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards() {
+    let folder = Folder::new("shards-backup");
+    let run = |status, words: &[&str]| block_in_place(|| folder.ended(status, words));
+    let mut old = Cluster::found_with(&folder, "twophase", "shards = 4");
+    let mut session = old.client("client").session(PATIENCE).await.unwrap();
+    let filler: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
+    let value = |key: &Bytes| Bytes::from(key.repeat(200));
+    let puts = filler.iter().map(|key| Step::Put {
+        key: key.clone(),
+        value: value(key),
+    });
+    let steps = puts.chain([Step::Delete { key: "gone".into() }]).collect();
+    for operation in [Operation::Transact { steps }, payment()] {
+        session.call(kv::encode(&operation)).await.unwrap();
+    }
+    let paying = tokio::spawn(async move {
+        loop {
+            session.call(kv::encode(&payment())).await.unwrap();
+        }
+    });
+    // Slowly, so that payments come between its pages.
+    let config = ["--config", "old/node-1.toml"];
+    let said = run(
+        0,
+        &[
+            &["backup", "shards.backup", "--per-second", "400KiB"],
+            &config[..],
+        ]
+        .concat(),
+    );
+    assert!(said.contains("206 keys of the 4 shards"), "{said}");
+    assert!(!paying.is_finished(), "a payment has failed");
+    paying.abort();
+    let said = run(2, &[&["restore", "shards.backup"], &config[..]].concat());
+    assert!(said.contains("has keys already"), "{said}");
+    old.kill();
+
+    assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is whole"));
+    let whole = fs::read(folder.0.join("shards.backup")).unwrap();
+    fs::write(folder.0.join("cut.backup"), &whole[..whole.len() / 2]).unwrap();
+    assert!(run(1, &["backup", "--verify", "cut.backup"]).contains("ends early"));
+    let places = places(3);
+    let at = listed(&places);
+    assert!(run(2, &["restore", "shards.backup", "new", "--at", &at]).contains("--shards 4"));
+    run(0, &["found", "new", "--shards", "3", "--at", &at]);
+    let new = Cluster::start(folder.0.join("new"), places);
+    until_all(&new, "knows leaders", |status| !status["leader"].is_null()).await;
+    run(2, &["restore", "cut.backup", "--config", "new/node-2.toml"]);
+    run(
+        0,
+        &["restore", "shards.backup", "--config", "new/node-2.toml"],
+    );
+    let client = new.client("client");
+    let accounts = read(&client, ACCOUNTS.map(Bytes::from).into()).await;
+    let is_equal = |item: &Item| item.value.is_some() && item.value == accounts[0].value;
+    assert!(accounts.iter().all(is_equal), "{accounts:?}");
+    let found = read(&client, filler.clone()).await.into_iter();
+    assert!(
+        found
+            .map(|item| item.value)
+            .eq(filler.iter().map(|key| Some(value(key))))
+    );
+    let gone = &read(&client, vec!["gone".into()]).await[0];
+    assert!(gone.version.is_some() && gone.value.is_none(), "{gone:?}");
 }

@@ -21,7 +21,7 @@ pub(super) enum Ask {
         transaction: Transaction,
         keys: Vec<Bytes>,
     },
-    /// Coordinate this transaction.
+    /// Coordinate this transaction. One without steps makes a cut of all shards.
     Transact {
         /// Tells the asking machine from what it was with an earlier disk, which may have had higher numbers.
         origin: u64,
@@ -41,6 +41,12 @@ pub(super) enum Ask {
     Members {},
     /// The same, and they are changed if they are those of the entry `since`.
     Change { since: Index, change: MemberChange },
+    /// The next keys of a cut.
+    Scan {
+        cut: Transaction,
+        after: Option<Bytes>,
+        bytes: u32,
+    },
 }
 
 codec! {
@@ -50,6 +56,7 @@ codec! {
         3 since 1 Log => Seen { transaction, keys },
         4 since 1 Log => Members {},
         5 since 1 Log => Change { since, change },
+        6 since 1 Log => Scan { cut, after, bytes },
     }
 }
 
@@ -76,6 +83,9 @@ pub(super) enum Reply {
         index: Index,
         members: Membership,
     },
+    Page {
+        items: Vec<(Bytes, Item)>,
+    },
 }
 
 codec! {
@@ -85,5 +95,6 @@ codec! {
         3 since 1 Log => Refused { reason },
         4 since 1 Log => Conflict {},
         5 since 1 Log => Members { shard, index, members },
+        6 since 1 Log => Page { items },
     }
 }

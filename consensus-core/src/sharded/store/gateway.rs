@@ -39,12 +39,15 @@ const YOUNGEST: u64 = 1 << 36;
 /// Something to do for a client.
 #[derive(Debug)]
 enum Task {
+    /// Without steps it makes a cut.
     Transact {
         client: ClientId,
         sequence: Sequence,
         steps: Vec<Step>,
     },
     Read(Read),
+    /// One question to this shard.
+    Scan(NodeId, Ask),
 }
 
 /// How a read finds all values of one moment.
@@ -189,6 +192,38 @@ impl Gateway {
         })
     }
 
+    /// None for a call that is malformed.
+    fn task(&mut self, call: Call) -> Option<Task> {
+        let steps = match Operation::decode(call.body).ok()? {
+            Operation::Read { keys } => {
+                return Some(Task::Read(Read {
+                    keys,
+                    ..Read::default()
+                }));
+            }
+            Operation::Scan {
+                cut,
+                shard,
+                after,
+                bytes,
+            } => {
+                let is_known = (1..=self.shards).contains(&shard.0);
+                return is_known.then_some(Task::Scan(shard, Ask::Scan { cut, after, bytes }));
+            }
+            Operation::Transact { steps } if steps.is_empty() => return None,
+            Operation::Transact { steps } => steps,
+            Operation::Cut {} => Vec::new(),
+        };
+        Some(Task::Transact {
+            client: call.client,
+            sequence: match call.client {
+                ClientId(0) => self.place(),
+                _ => call.sequence,
+            },
+            steps,
+        })
+    }
+
     pub(super) fn call(&mut self, now: Time, call: Call, out: &mut Out<'_>) {
         if call.sequence == Sequence(0) {
             // There is no session to open.
@@ -199,28 +234,14 @@ impl Gateway {
             let busy = Answer::Refused(Refusal::Busy);
             return out.answers.push((call.id, busy));
         }
-        let task = match Operation::decode(call.body) {
-            Ok(Operation::Read { keys }) => Task::Read(Read {
-                keys,
-                ..Read::default()
-            }),
-            Ok(Operation::Transact { steps }) if !steps.is_empty() => Task::Transact {
-                client: call.client,
-                sequence: match call.client {
-                    ClientId(0) => self.place(),
-                    _ => call.sequence,
-                },
-                steps,
-            },
-            Ok(Operation::Transact { .. }) | Err(_) => {
-                let malformed = Answer::Refused(Refusal::Malformed);
-                return out.answers.push((call.id, malformed));
-            }
+        let id = call.id;
+        let Some(task) = self.task(call) else {
+            return out.answers.push((id, Answer::Refused(Refusal::Malformed)));
         };
         let number = self.number();
-        self.calls.insert(call.id, number);
+        self.calls.insert(id, number);
         let pending = Pending {
-            id: call.id,
+            id,
             bytes,
             since: now,
             task,
@@ -251,6 +272,10 @@ impl Gateway {
                 self.questions.remove(id);
             }
         }
+    }
+
+    fn done(&mut self, number: u64, outcome: &Outcome, out: &mut Out<'_>) {
+        self.end(number, Answer::Done(encode(outcome)), out);
     }
 
     fn end(&mut self, number: u64, answer: Answer, out: &mut Out<'_>) {
@@ -324,6 +349,7 @@ impl Gateway {
                 sequence,
                 steps,
             } => vec![transact(*client, *sequence, steps.clone())],
+            Task::Scan(shard, ask) => vec![(*shard, ask.clone())],
             Task::Read(Read {
                 keys,
                 way: Way::Locks,
@@ -345,8 +371,7 @@ impl Gateway {
             }
         };
         if asks.is_empty() {
-            let nothing = Outcome::Values { items: Vec::new() };
-            return self.end(number, Answer::Done(encode(&nothing)), out);
+            return self.done(number, &Outcome::Values { items: Vec::new() }, out);
         }
         pending.newest = self.newest + 1;
         let mut longest = 0;
@@ -363,9 +388,13 @@ impl Gateway {
         // Copies of a long question fill a slow link. The first one comes early all the same: a machine that does not host
         // the shard any more drops the question, and behind a question that arrives, one copy delays nothing.
         let left = self.limits.timeout.saturating_sub(now.since(pending.since));
-        let travels = match pending.unanswered {
-            0 => Duration::ZERO,
-            copies => travel(longest) * (1 << copies.min(3)),
+        let travels = match (&pending.task, pending.unanswered) {
+            // Here the answer is long, and each copy gets one.
+            (Task::Scan(_, Ask::Scan { bytes, .. }), copies) => {
+                travel(*bytes as usize) * (1 << copies.min(3))
+            }
+            (_, 0) => Duration::ZERO,
+            (_, copies) => travel(longest) * (1 << copies.min(3)),
         };
         self.later(number, now + AGAIN * (1 << doubled) + travels.min(left));
     }
@@ -423,9 +452,9 @@ impl Gateway {
             None | Some(Err(_)) => return,
         };
         let is_final = match &reply {
-            Reply::Found { .. } | Reply::Committed { .. } => true,
-            // It is in the log.
-            Reply::Refused { .. } => matches!(pending.task, Task::Transact { .. }),
+            Reply::Found { .. } | Reply::Committed { .. } | Reply::Page { .. } => true,
+            // It is in the log. A cut that is lost stays so.
+            Reply::Refused { .. } => !matches!(pending.task, Task::Read(_)),
             Reply::Conflict {} | Reply::Members { .. } => false,
         };
         // A later question is under way, and may succeed.
@@ -439,25 +468,38 @@ impl Gateway {
                     self.round(now, number, out);
                 }
             }
-            (Reply::Committed { transaction }, Task::Transact { .. }) => {
-                let committed = Outcome::Committed { transaction };
-                self.end(number, Answer::Done(encode(&committed)), out);
+            (Reply::Committed { transaction }, Task::Transact { steps, .. }) => {
+                let (cut, shards) = (transaction, self.shards.into());
+                let committed = match steps.is_empty() {
+                    true => Outcome::Cut { cut, shards },
+                    false => Outcome::Committed { transaction },
+                };
+                self.done(number, &committed, out);
+            }
+            // Each try holds all shards: the client decides when the next one comes.
+            (Reply::Conflict {}, Task::Transact { steps, .. }) if steps.is_empty() => {
+                let reason = Bytes::from_static(refusal::NO_CUT);
+                self.done(number, &Outcome::Refused { reason }, out);
+            }
+            (Reply::Page { items }, Task::Scan(..)) => {
+                self.done(number, &Outcome::Page { items }, out);
+            }
+            (Reply::Refused { reason }, Task::Scan(..)) => {
+                self.done(number, &Outcome::Refused { reason }, out);
             }
             (Reply::Committed { transaction }, Task::Read(read)) => {
                 read.way = Way::Fetches(transaction);
                 self.begin(now, number, out);
             }
             (Reply::Refused { reason }, Task::Transact { .. }) if *reason != *refusal::OUTDATED => {
-                let refused = Outcome::Refused { reason };
-                self.end(number, Answer::Done(encode(&refused)), out);
+                self.done(number, &Outcome::Refused { reason }, out);
             }
             // An earlier call of this client may have been carried out.
             (Reply::Refused { .. }, Task::Transact { .. }) => {
                 self.end(number, Answer::Unknown, out);
             }
             (Reply::Refused { reason }, Task::Read(_)) if *reason == *refusal::TOO_LONG => {
-                let refused = Outcome::Refused { reason };
-                self.end(number, Answer::Done(encode(&refused)), out);
+                self.done(number, &Outcome::Refused { reason }, out);
             }
             // Another machine hosts the shard, and does not know what this one has read.
             (Reply::Conflict {}, Task::Read(read)) if matches!(read.way, Way::Fetches(_)) => {
@@ -485,11 +527,7 @@ impl Gateway {
             || matches!(read.way, Way::Fetches(_))
             || read.before.as_ref() == Some(&items);
         if !locked && enough {
-            return self.end(
-                number,
-                Answer::Done(encode(&Outcome::Values { items })),
-                out,
-            );
+            return self.done(number, &Outcome::Values { items }, out);
         }
         if *conflicts >= ROUNDS {
             read.way = Way::Locks;

@@ -10,7 +10,7 @@ use super::{
     shard_of,
 };
 use crate::{
-    Boot, ClientId, NodeId, Sequence, Token, Wire as _,
+    Boot, ClientId, NodeId, Sequence, Time, Token, Wire as _,
     bank::accounts::{Resource as _, Votes},
     contract::atomic_commit::{self, AbortReason, Event, Kept, Outcome, Transaction},
     kv,
@@ -38,6 +38,15 @@ struct Read {
     seen_by: Option<Transaction>,
 }
 
+/// A question for the next keys of a cut.
+#[derive(Debug)]
+struct Scan {
+    asker: Asker,
+    cut: Transaction,
+    after: Option<Bytes>,
+    bytes: usize,
+}
+
 /// A transaction that this shard coordinates.
 #[derive(Debug)]
 struct Begun {
@@ -62,6 +71,7 @@ pub(super) struct Hosted {
     /// None once everything is restored. Until then, transactions wait here.
     waiting: Option<Vec<(Asker, Ask)>>,
     reads: BTreeMap<Token, Read>,
+    scans: SortedMap<Token, Scan>,
     /// The shard's members, and the questions for them.
     pub(super) members: Option<Group>,
     surveys: SortedMap<Token, Asker>,
@@ -91,6 +101,7 @@ impl Hosted {
             read_bytes_max: limits.read_bytes_max,
             waiting: Some(Vec::new()),
             reads: BTreeMap::new(),
+            scans: SortedMap::new(),
             members: None,
             surveys: SortedMap::new(),
             begun: BTreeMap::new(),
@@ -101,8 +112,7 @@ impl Hosted {
             retakes: true,
         };
         // Answered behind everything that the run restores.
-        let token = new.token();
-        new.request(atomic_commit::Request::ListInDoubt { token }, requests);
+        new.prove(requests);
         new
     }
 
@@ -112,6 +122,9 @@ impl Hosted {
         self.retakes = fault != Some(PlantedBug::LocksNotRetaken);
         if fault == Some(PlantedBug::ReadersUnlockEarly) {
             self.store.free_readers();
+        }
+        if fault == Some(PlantedBug::CutDoesNotWait) {
+            self.store.cut_at_once();
         }
         self
     }
@@ -138,11 +151,37 @@ impl Hosted {
         });
     }
 
+    /// Asks for a proof that this machine still leads, which comes behind all events before it.
+    fn prove(&mut self, requests: &mut Vec<Request>) -> Token {
+        let token = self.token();
+        self.request(atomic_commit::Request::ListInDoubt { token }, requests);
+        token
+    }
+
+    /// Called before each question and each event.
+    pub(super) fn pass(&mut self, now: Time, requests: &mut Vec<Request>) {
+        let mut votes = Votes::new();
+        self.store.pass(now, &mut votes);
+        self.vote(votes, requests);
+    }
+
     pub(super) fn asked(&mut self, asker: Asker, body: Bytes, requests: &mut Vec<Request>) {
         match Ask::decode(body) {
             Ok(Ask::Read { keys }) => self.look_up(asker, keys, None, requests),
             Ok(Ask::Seen { transaction, keys }) => {
                 self.look_up(asker, keys, Some(transaction), requests);
+            }
+            Ok(Ask::Scan { cut, after, bytes }) => {
+                let bytes = self.read_bytes_max.min(bytes as usize);
+                let scan = Scan {
+                    asker,
+                    cut,
+                    after,
+                    bytes,
+                };
+                // The next leader does not hold the shard for a cut of this one, and may have let others write too early.
+                let token = self.prove(requests);
+                self.scans.insert(token, scan);
             }
             Ok(Ask::Members {}) => self.survey(asker, requests),
             Ok(Ask::Change { since, change }) => {
@@ -170,22 +209,19 @@ impl Hosted {
         seen_by: Option<Transaction>,
         requests: &mut Vec<Request>,
     ) {
-        // The answer waits for a proof that this machine still leads, and for all events before it.
-        let token = self.token();
+        let token = self.prove(requests);
         let read = Read {
             asker,
             keys,
             seen_by,
         };
         self.reads.insert(token, read);
-        self.request(atomic_commit::Request::ListInDoubt { token }, requests);
     }
 
     /// Waits for the same proof as a read: a deposed leader would show members that have been changed since.
     fn survey(&mut self, asker: Asker, requests: &mut Vec<Request>) {
-        let token = self.token();
+        let token = self.prove(requests);
         self.surveys.insert(token, asker);
-        self.request(atomic_commit::Request::ListInDoubt { token }, requests);
     }
 
     fn coordinate(&mut self, asker: Asker, ask: Ask, requests: &mut Vec<Request>) {
@@ -232,6 +268,9 @@ impl Hosted {
             }
         }
         let mut parts: SortedMap<NodeId, Vec<Step>> = SortedMap::new();
+        if steps.is_empty() {
+            parts.extend((1..=self.shards).map(|shard| (NodeId(shard), Vec::new())));
+        }
         for step in steps {
             let shard = shard_of(step.key(), self.shards);
             parts.entry(shard).or_default().push(step);
@@ -417,6 +456,10 @@ impl Hosted {
             let reply = items.map_or(Reply::Conflict {}, found);
             return self.reply(read.asker, &reply, requests);
         }
+        if let Some(scan) = self.scans.remove(&token) {
+            let items = self.store.scan(scan.cut, scan.after, scan.bytes);
+            return self.reply(scan.asker, &page(items, self.read_bytes_max), requests);
+        }
         if let Some(asker) = self.surveys.remove(&token) {
             if let Some(Group {
                 index,
@@ -445,14 +488,29 @@ impl Hosted {
 
 /// The answer to a question for values, which has `most` bytes at most.
 fn found(items: Vec<Item>, locked: bool, most: usize) -> Reply {
-    // A version and the lengths take less than 32 bytes.
-    let bytes = |item: &Item| 32 + item.value.as_ref().map_or(0, Bytes::len);
-    match items.iter().map(bytes).sum::<usize>() > most {
+    match items.iter().map(|item| item.bytes(&[])).sum::<usize>() > most {
         true => Reply::Refused {
             reason: Bytes::from_static(refusal::TOO_LONG),
         },
         false => Reply::Found { items, locked },
     }
+}
+
+/// The answer to a scan. Its only key may come on top of the longest value: a message has room for a seventh more than `most`.
+fn page(items: Option<Vec<(Bytes, Item)>>, most: usize) -> Reply {
+    let reason = match items {
+        Some(items)
+            if items
+                .iter()
+                .all(|(key, item)| item.bytes(key) <= most + most / 8) =>
+        {
+            return Reply::Page { items };
+        }
+        Some(_) => refusal::TOO_LARGE,
+        None => refusal::NO_CUT,
+    };
+    let reason = Bytes::from_static(reason);
+    Reply::Refused { reason }
 }
 
 /// The answer to a call whose result is in the log.

@@ -4,6 +4,7 @@
 //! asks again where an election or a conflict stands in the way.
 
 mod ask;
+mod cut;
 mod gateway;
 mod host;
 mod members;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 
 /// What a client asks of the store: the body of a [`Call`](crate::service::Call) to any machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum Operation {
     /// The values of these keys at one moment.
     Read {
@@ -33,12 +35,34 @@ pub enum Operation {
         /// Carried out in this order at each shard. The first one's shard coordinates.
         steps: Vec<Step>,
     },
+    /// Makes a *consistent cut*: the keys of all shards as they are at one moment, to be read with [`Scan`](Self::Scan) while others
+    /// write. Transactions that begin meanwhile wait, until those under way have ended and for about as long as one takes.
+    ///
+    /// It is not repeated as other transactions are, but [refused](refusal::NO_CUT) when a shard does not vote in time or another cut
+    /// is being made. Wait for the answer: a second call would meet the first.
+    Cut {},
+    /// The next keys of a cut in one shard, in their order.
+    ///
+    /// The leader of the shard has the cut in memory, and forgets what comes before `after`. The cut [is lost](refusal::NO_CUT) when
+    /// another leader is elected, after ten minutes without a scan, and when four newer ones are made.
+    Scan {
+        /// As [`Outcome::Cut`] names it.
+        cut: Transaction,
+        /// From 1 to the number of shards.
+        shard: NodeId,
+        /// The last key of the page before; none at the beginning.
+        after: Option<Bytes>,
+        /// About so many bytes of keys and values, and one key at least.
+        bytes: u32,
+    },
 }
 
 codec! {
     Operation version 1 {
         1 since 1 Log => Read { keys },
         2 since 1 Log => Transact { steps },
+        3 since 1 Log => Cut {},
+        4 since 1 Log => Scan { cut, shard, after, bytes },
     }
 }
 
@@ -172,6 +196,13 @@ pub struct Item {
     pub value: Option<Bytes>,
 }
 
+impl Item {
+    /// Its length in an answer, with `key`, at most. A version and the lengths take less than 32 bytes.
+    fn bytes(&self, key: &[u8]) -> usize {
+        32 + key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
 impl Field for Item {
     fn put(&self, out: &mut Vec<u8>) {
         self.version.put(out);
@@ -187,6 +218,7 @@ impl Field for Item {
 
 /// The result of an [`Operation`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum Outcome {
     /// The values at one moment between call and answer, in the order of the keys.
     Values {
@@ -203,6 +235,18 @@ pub enum Outcome {
         /// Why: see [`refusal`].
         reason: Bytes,
     },
+    /// A cut was made, at one moment between call and answer.
+    Cut {
+        /// The transaction that made it.
+        cut: Transaction,
+        /// How many shards the store has.
+        shards: u32,
+    },
+    /// The next keys of a scan, deleted ones too. Empty: the shard has no more.
+    Page {
+        /// Each key with its value.
+        items: Vec<(Bytes, Item)>,
+    },
 }
 
 codec! {
@@ -210,6 +254,8 @@ codec! {
         1 since 1 Log => Values { items },
         2 since 1 Log => Committed { transaction },
         3 since 1 Log => Refused { reason },
+        4 since 1 Log => Cut { cut, shards },
+        5 since 1 Log => Page { items },
     }
 }
 
@@ -226,11 +272,14 @@ pub mod refusal {
     /// It has no steps, or its bytes cannot be decoded.
     pub const MALFORMED: &[u8] = b"malformed";
 
-    /// A value would not fit into a message between machines, so that no client could read it. Or the transaction appends to
+    /// A value, or a key with its value, would not fit into a message between machines, so that no client could read it. Or the transaction appends to
     /// so many long values that it would write more than 8 MiB in one shard.
     pub const TOO_LARGE: &[u8] = b"too large";
     /// The values that were asked for are longer than a message between machines may be.
     pub const TOO_LONG: &[u8] = b"too long: ask for less at a time";
+
+    /// The cut could not be made now, or is lost: begin with another one.
+    pub const NO_CUT: &[u8] = b"no cut: make another";
 
     /// Reasons that a repeat does not change. With any other one, the machine that was called tries again.
     pub(super) const FINAL: &[&[u8]] = &[CHANGED, BELOW_ZERO, NO_NUMBER, TOO_LARGE, MALFORMED];

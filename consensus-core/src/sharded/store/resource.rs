@@ -1,8 +1,8 @@
 //! The keys of one shard: a participant's resource, in memory and rebuilt from the shard's log.
 
-use super::{ITEM_BYTES, Item, Limits, Step, hash, refusal};
+use super::{ITEM_BYTES, Item, Limits, Step, cut::Cuts, hash, refusal};
 use crate::{
-    ClientId, DecodeError, Decoder, Field, Sequence,
+    ClientId, DecodeError, Decoder, Field, Sequence, Time,
     apps::locks::{Locks, Verdict},
     bank::{
         accounts::{Resource, Votes},
@@ -137,7 +137,9 @@ pub struct Store {
     recorded: BTreeMap<u64, ClientId>,
     /// What the newest transactions have found that only lock keys, as reads do.
     seen: VecDeque<Seen>,
+    cuts: Cuts,
     frees_readers: bool,
+    cuts_at_once: bool,
 }
 
 fn lock_of_client(client: ClientId) -> u64 {
@@ -145,6 +147,11 @@ fn lock_of_client(client: ClientId) -> u64 {
 }
 
 impl Work {
+    /// Whether it makes a [cut](super::cut).
+    const fn is_cut(&self) -> bool {
+        self.steps.is_empty() && self.refused.is_none()
+    }
+
     fn locks(&self) -> Vec<u64> {
         let keys = self.steps.iter().map(|step| hash(step.key()));
         let client = self.call.map(|(client, _)| lock_of_client(client));
@@ -169,7 +176,10 @@ impl Store {
             covers: 0,
             recorded: BTreeMap::new(),
             seen: VecDeque::new(),
+            // Transactions that wait for a cut are repeated for twice as long.
+            cuts: Cuts::new(limits.timeout / 2),
             frees_readers: false,
+            cuts_at_once: false,
         }
     }
 
@@ -177,6 +187,52 @@ impl Store {
     #[cfg(feature = "faults")]
     pub(super) const fn free_readers(&mut self) {
         self.frees_readers = true;
+    }
+
+    /// Plants a bug: a cut does not wait for the transactions under way.
+    #[cfg(feature = "faults")]
+    pub(super) const fn cut_at_once(&mut self) {
+        self.cuts_at_once = true;
+    }
+
+    /// Time has passed: cuts that last too long are given up.
+    pub(super) fn pass(&mut self, now: Time, votes: &mut Votes) {
+        if let Some(waiting) = self.cuts.expire(now) {
+            self.under_way.remove(&waiting);
+            votes.push((waiting, locked()));
+        }
+    }
+
+    /// Makes the cut that waits, if no other transaction is under way any more.
+    fn cut_when_drained(&mut self, votes: &mut Votes) {
+        let Some(transaction) = self.cuts.waiting() else {
+            return;
+        };
+        // The table also has transactions in doubt that an earlier run has prepared.
+        if self.locks.held() + self.locks.waiting() == 0 || self.cuts_at_once {
+            self.cuts.make(&self.items);
+            self.lock(transaction, votes);
+        }
+    }
+
+    /// The next keys of a cut: see [`Cuts::page`].
+    pub(super) fn scan(
+        &mut self,
+        cut: Transaction,
+        after: Option<Bytes>,
+        bytes: usize,
+    ) -> Option<Vec<(Bytes, Item)>> {
+        self.cuts.page(&self.items, cut, after, bytes)
+    }
+
+    /// Asks for the locks of a transaction that is under way.
+    fn lock(&mut self, transaction: Transaction, votes: &mut Votes) {
+        let mut verdicts = Vec::new();
+        if let Some(work) = self.under_way.get(&transaction) {
+            self.locks
+                .acquire(transaction, work.age, work.locks(), &mut verdicts);
+        }
+        self.settle(verdicts, votes);
     }
 
     /// The values of `keys`, and whether a transaction is under way on one of them.
@@ -289,9 +345,10 @@ impl Store {
                 }
             };
             bytes = bytes + size(&value) - replaced;
-            let is_long = value
-                .as_ref()
-                .is_some_and(|value| value.len() > self.value_bytes_max);
+            let most = self.value_bytes_max;
+            // A scan returns the key too.
+            let is_long = value.as_ref().is_some_and(|value| value.len() > most)
+                || size(&value) > most + most / 8;
             if is_long || bytes > WRITES_MAX {
                 return Err(refusal::TOO_LARGE);
             }
@@ -334,8 +391,7 @@ impl Store {
                 let (transaction, vote) = match verdict {
                     Verdict::Granted(transaction) => (transaction, self.judge(transaction)),
                     Verdict::Refused(transaction) | Verdict::Wounded(transaction) => {
-                        let reason = Bytes::from_static(LOCKED);
-                        (transaction, Vote::No { reason })
+                        (transaction, locked())
                     }
                 };
                 if matches!(vote, Vote::Yes { .. }) {
@@ -355,7 +411,14 @@ impl Store {
         let mut verdicts = Vec::new();
         self.locks.release(transaction, &mut verdicts);
         self.settle(verdicts, votes);
+        self.cut_when_drained(votes);
     }
+}
+
+/// The vote on a transaction that may succeed when it is repeated.
+const fn locked() -> Vote {
+    let reason = Bytes::from_static(LOCKED);
+    Vote::No { reason }
 }
 
 fn add(value: Option<&[u8]>, amount: i64) -> Result<Bytes, &'static [u8]> {
@@ -374,11 +437,17 @@ impl Resource for Store {
             let reason = Bytes::from_static(refusal::MALFORMED);
             return votes.push((transaction, Vote::No { reason }));
         };
-        let (age, locks) = (work.age, work.locks());
+        // It must not wait here: at another shard the cut may wait for it.
+        if self.cuts.is_holding() {
+            return votes.push((transaction, locked()));
+        }
+        let is_cut = work.is_cut();
         self.under_way.insert(transaction, work);
-        let mut verdicts = Vec::new();
-        self.locks.acquire(transaction, age, locks, &mut verdicts);
-        self.settle(verdicts, votes);
+        if is_cut {
+            self.cuts.hold(transaction);
+            return self.cut_when_drained(votes);
+        }
+        self.lock(transaction, votes);
     }
 
     fn recovered(&mut self, transaction: Transaction, redo: Bytes) {
@@ -399,7 +468,9 @@ impl Resource for Store {
                 // A slice, however long, would keep all other values of the record.
                 let value = value.as_deref().map(Bytes::copy_from_slice);
                 let item = Item { version, value };
-                match self.items.get_mut(&key) {
+                let known = self.items.get_mut(&key);
+                self.cuts.overwrite(&key, known.as_deref());
+                match known {
                     Some(known) => *known = item,
                     // The key stays for ever, and the values that came with it do not.
                     None => drop(self.items.insert(Bytes::copy_from_slice(&key), item)),
@@ -409,10 +480,12 @@ impl Resource for Store {
                 self.record(client, (sequence, (transaction, redo.refused)));
             }
         }
+        self.cuts.release(transaction);
         self.free(transaction, votes);
     }
 
     fn abort(&mut self, transaction: Transaction, votes: &mut Votes) {
+        self.cuts.forget(transaction);
         self.free(transaction, votes);
     }
 

@@ -29,7 +29,8 @@ pub struct Limits {
     pub policy: LockPolicy,
     /// Commits after which a shard writes its whole state to its log; at least 1. Default: 4,096.
     pub checkpoint_every: usize,
-    /// How long a machine goes on trying for a client. Default: 10 s, many elections.
+    /// How long a machine goes on trying for a client. Default: 10 s, many elections. A [cut](super::Operation::Cut) holds
+    /// a shard for half of it at most.
     pub timeout: Duration,
     /// Bytes that one shard returns at a time, more than 64; a value has 64 less at most. Default: 7 MiB, for which the
     /// longest message of a transport has room. Lowered where messages are shorter.
@@ -147,6 +148,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
             Event::Node { shard, run, event } => {
                 let hosted = self.hosted.get_mut(&shard);
                 if let Some(hosted) = hosted.filter(|hosted| hosted.run == run) {
+                    hosted.pass(now, &mut out.requests);
                     hosted.event(event, &mut out.requests);
                 }
             }
@@ -158,6 +160,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
             } => {
                 if let Some(hosted) = self.hosted.get_mut(&shard) {
                     let machine = from;
+                    hosted.pass(now, &mut out.requests);
                     hosted.asked(Asker { machine, id }, body, &mut out.requests);
                 }
             }

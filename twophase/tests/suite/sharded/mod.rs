@@ -2,6 +2,7 @@
 
 mod alone;
 mod cluster;
+mod cuts;
 mod example;
 mod machine;
 mod meetings;

@@ -38,7 +38,8 @@ fn prepare_steps(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Bytes {
 }
 
 fn prepare(store: &mut Store, sequence: u64) -> Bytes {
-    prepare_steps(store, sequence, Vec::new())
+    let key = Bytes::from(sequence.to_string());
+    prepare_steps(store, sequence, alloc::vec![Step::Lock { key }])
 }
 
 fn commit(store: &mut Store, sequence: u64) {
@@ -162,4 +163,18 @@ fn appending_to_many_long_values_at_once_is_refused() {
     let (items, _) = store.read(&keys[6..8]);
     let lengths = items.iter().map(|item| item.value.as_ref().map(Bytes::len));
     assert!(lengths.eq([Some((1 << 20) + 2), Some(1 << 20)]));
+}
+
+/// No backup could be taken of it.
+#[test]
+fn a_long_key_and_the_longest_value_are_refused_together() {
+    let mut store = empty(usize::MAX);
+    store.value_bytes_max = 800;
+    let mut put = |sequence, key_bytes| {
+        let (key, value) = (alloc::vec![1; key_bytes].into(), alloc::vec![7; 800].into());
+        vote(&mut store, sequence, alloc::vec![Step::Put { key, value }])
+    };
+    assert!(matches!(put(1, 100), Vote::Yes { .. }));
+    let reason = refusal::TOO_LARGE.into();
+    assert_eq!(put(2, 101), Vote::No { reason });
 }

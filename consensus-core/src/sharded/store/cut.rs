@@ -1,0 +1,267 @@
+//! Consistent cuts of one shard: its keys as they were at one moment, while transactions go on.
+//!
+//! A cut is made by a transaction over all shards that locks each of them whole. From its prepare on, it *holds* a shard: other
+//! transactions are refused there. When those under way have ended, the shard makes its cut and votes yes. If the transaction commits,
+//! it has held all shards at once, and by two-phase locking each other one is in all cuts or in none [BernsteinHadzilacosGoodman87 §3.2].
+//!
+//! Nothing is copied for that. A later write first saves the item that it replaces, until a scan has passed its key.
+//!
+//! Neither hold nor cut is in the log. A leader that gives up the one gives up the other, so that no scan completes.
+
+use super::Item;
+use crate::{Time, contract::atomic_commit::Transaction};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
+use bytes::Bytes;
+use core::{ops::Bound, time::Duration};
+
+/// Cuts that a shard keeps. Each may come to hold as much as the shard itself.
+const CUTS_MAX: usize = 4;
+/// A cut that is not scanned for so long is given up.
+const UNUSED_MAX: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Debug)]
+struct Cut {
+    by: Transaction,
+    /// When it was made, or last scanned.
+    used: Time,
+    /// The scan has passed this key.
+    passed: Option<Bytes>,
+    /// Its greatest key; none if it has no keys.
+    last: Option<Bytes>,
+    /// What keys between these two held before they were written. None: the key is newer than the cut.
+    before: BTreeMap<Bytes, Option<Item>>,
+}
+
+/// The transaction that holds the shard.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    by: Transaction,
+    since: Time,
+    is_made: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Cuts {
+    now: Time,
+    /// Two-phase commit blocks while the coordinator's shard has no majority. The others must not be held for as long.
+    hold_max: Duration,
+    hold: Option<Hold>,
+    cuts: VecDeque<Cut>,
+}
+
+impl Cuts {
+    pub(super) fn new(hold_max: Duration) -> Self {
+        Self {
+            now: Time::default(),
+            hold_max,
+            hold: None,
+            cuts: VecDeque::new(),
+        }
+    }
+
+    /// Whether other transactions are refused.
+    pub(super) const fn is_holding(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    /// From now on `by` holds the shard.
+    pub(super) const fn hold(&mut self, by: Transaction) {
+        self.hold = Some(Hold {
+            by,
+            since: self.now,
+            is_made: false,
+        });
+    }
+
+    /// The transaction that holds the shard, if its cut is yet to be made.
+    pub(super) fn waiting(&self) -> Option<Transaction> {
+        self.hold.filter(|hold| !hold.is_made).map(|hold| hold.by)
+    }
+
+    /// Makes the cut of the transaction that holds the shard.
+    pub(super) fn make(&mut self, items: &BTreeMap<Bytes, Item>) {
+        let Some(hold) = &mut self.hold else {
+            return;
+        };
+        hold.is_made = true;
+        self.cuts.push_back(Cut {
+            by: hold.by,
+            used: self.now,
+            passed: None,
+            last: items.last_key_value().map(|(key, _)| key.clone()),
+            before: BTreeMap::new(),
+        });
+        if self.cuts.len() > CUTS_MAX {
+            self.cuts.pop_front();
+        }
+    }
+
+    /// A transaction has committed: its hold ends, and its cut stays.
+    pub(super) fn release(&mut self, transaction: Transaction) {
+        self.hold.take_if(|hold| hold.by == transaction);
+    }
+
+    /// A transaction is aborted: both end.
+    pub(super) fn forget(&mut self, transaction: Transaction) {
+        self.release(transaction);
+        self.cuts.retain(|cut| cut.by != transaction);
+    }
+
+    /// Gives up what has lasted too long. Returns the transaction if it was still [waiting](Self::waiting), and so has not voted.
+    pub(super) fn expire(&mut self, now: Time) -> Option<Transaction> {
+        self.now = now;
+        self.cuts.retain(|cut| now.since(cut.used) < UNUSED_MAX);
+        let hold = self
+            .hold
+            .filter(|it| now.since(it.since) >= self.hold_max)?;
+        self.forget(hold.by);
+        (!hold.is_made).then_some(hold.by)
+    }
+
+    /// `key`, which has `item` so far, is about to be written.
+    pub(super) fn overwrite(&mut self, key: &Bytes, item: Option<&Item>) {
+        for cut in &mut self.cuts {
+            let is_ahead = cut.passed.as_ref() < Some(key) && Some(key) <= cut.last.as_ref();
+            if is_ahead && !cut.before.contains_key(key) {
+                // A slice would keep the whole record.
+                let key = Bytes::copy_from_slice(key);
+                cut.before.insert(key, item.cloned());
+            }
+        }
+    }
+
+    /// The keys of a cut that come after `after`: so many `bytes` of them, and one at least if there is any. `items` are those of
+    /// the shard now, from which no key is ever removed. None when the cut is lost, or another scan has passed them.
+    pub(super) fn page(
+        &mut self,
+        items: &BTreeMap<Bytes, Item>,
+        by: Transaction,
+        after: Option<Bytes>,
+        bytes: usize,
+    ) -> Option<Vec<(Bytes, Item)>> {
+        let mut cuts = self.cuts.iter_mut();
+        let cut = cuts.find(|cut| cut.by == by && cut.passed <= after)?;
+        (cut.used, cut.passed) = (self.now, after);
+        while let Some(first) = cut.before.first_entry()
+            && Some(first.key()) <= cut.passed.as_ref()
+        {
+            first.remove();
+        }
+        let from = cut.passed.clone().map_or(Bound::Unbounded, Bound::Excluded);
+        let ahead = items.range((from, Bound::Unbounded));
+        let (mut page, mut length) = (Vec::new(), 0);
+        for (key, now) in ahead.take_while(|(key, _)| Some(*key) <= cut.last.as_ref()) {
+            let Some(item) = cut.before.get(key).map_or(Some(now), Option::as_ref) else {
+                continue;
+            };
+            length += item.bytes(key);
+            if length > bytes && !page.is_empty() {
+                break;
+            }
+            page.push((key.clone(), item.clone()));
+        }
+        Some(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Boot, NodeId};
+
+    const HOLD: Duration = Duration::from_secs(5);
+
+    fn transaction(sequence: u64) -> Transaction {
+        Transaction {
+            coordinator: NodeId(1),
+            boot: Boot(1),
+            sequence,
+        }
+    }
+
+    /// A shard with the keys b, d and f, of which transaction 1 has made a cut.
+    struct Shard(Cuts, BTreeMap<Bytes, Item>);
+
+    impl Shard {
+        fn new() -> Self {
+            let mut shard = Self(Cuts::new(HOLD), BTreeMap::new());
+            for key in ["b", "d", "f"] {
+                shard.write(key, "old");
+            }
+            shard.cut(1);
+            shard
+        }
+
+        fn cut(&mut self, by: u64) {
+            self.0.hold(transaction(by));
+            self.0.make(&self.1);
+            self.0.release(transaction(by));
+        }
+
+        fn write(&mut self, key: &'static str, value: &'static str) {
+            let (key, value) = (Bytes::from(key), Some(value.into()));
+            self.0.overwrite(&key, self.1.get(&key));
+            let version = None;
+            self.1.insert(key, Item { version, value });
+        }
+
+        /// Keys and values as one text.
+        fn page(&mut self, by: u64, after: Option<&'static str>, bytes: usize) -> Option<Bytes> {
+            let after = after.map(Bytes::from);
+            let page = self.0.page(&self.1, transaction(by), after, bytes)?;
+            let page = page.into_iter();
+            let words = page.flat_map(|(key, item)| [key, item.value.unwrap_or_default()]);
+            Some(words.collect::<Vec<_>>().join(&b' ').into())
+        }
+    }
+
+    #[test]
+    fn a_scan_sees_no_later_write_and_frees_what_it_has_passed() {
+        let mut shard = Shard::new();
+        for key in ["a", "b", "c", "d", "d", "g"] {
+            shard.write(key, "new");
+        }
+        assert_eq!(shard.page(1, None, 1), Some("b old".into()));
+        assert_eq!(shard.page(1, None, 1), Some("b old".into()), "asked again");
+        shard.write("f", "new");
+        assert_eq!(shard.page(1, Some("b"), 1000), Some("d old f old".into()));
+        assert_eq!(shard.page(1, None, 1), None, "a late question");
+        assert_eq!(shard.page(1, Some("f"), 1000), Some(Bytes::new()));
+        for key in ["b", "e", "h"] {
+            shard.write(key, "newer");
+        }
+        assert!(shard.0.cuts[0].before.is_empty());
+    }
+
+    #[test]
+    fn cuts_are_kept_neither_for_ever_nor_without_number() {
+        let mut shard = Shard::new();
+        (2..=CUTS_MAX as u64 + 1).for_each(|by| shard.cut(by));
+        assert_eq!(shard.page(1, None, 1), None);
+        shard.0.expire(Time::default() + UNUSED_MAX / 2);
+        assert!(shard.page(2, None, 1).is_some());
+        shard.0.expire(Time::default() + UNUSED_MAX);
+        assert!(shard.page(2, None, 1).is_some() && shard.page(3, None, 1).is_none());
+    }
+
+    /// Other shards may not have been held yet when this one lets others write.
+    #[test]
+    fn a_hold_that_lasts_too_long_takes_its_cut_with_it() {
+        let mut shard = Shard::new();
+        shard.0.hold(transaction(2));
+        assert_eq!(shard.0.expire(Time::default() + HOLD), Some(transaction(2)));
+        shard.0.hold(transaction(3));
+        shard.0.make(&shard.1);
+        assert_eq!(
+            shard.0.expire(Time::default() + 2 * HOLD),
+            None,
+            "it has voted"
+        );
+        assert!(!shard.0.is_holding());
+        assert_eq!(shard.page(3, None, 1), None);
+        assert!(shard.page(1, None, 1).is_some());
+    }
+}

@@ -1,0 +1,228 @@
+//! Format of a backup of shards.
+//!
+//! ```text
+//! magic 8 │ version 4
+//! frame    length 4 │ cluster 16, shards 4 │ check 8
+//! frame    length 4 │ keys with their values │ check 8      … one for each page of a scan
+//! end      0        │ check 8
+//! ```
+//!
+//! A check is the beginning of the SHA-256 of all bytes before it, so no frame can be missing or change its place.
+
+use super::super::SnapshotError;
+use bytes::Bytes;
+use consensus_core::{ClusterId, Decoder, Field};
+use ring::digest::{Context, SHA256};
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+pub(super) const MAGIC: [u8; 8] = *b"CSHARDBK";
+const VERSION: u32 = 1;
+const CHECK: usize = 8;
+
+/// Keys with their values. None: the key was deleted, which a transaction can tell from one that was never written.
+pub(super) type Page = Vec<(Bytes, Option<Bytes>)>;
+
+fn check(digest: &Context) -> [u8; CHECK] {
+    let whole = digest.clone().finish();
+    std::array::from_fn(|place| whole.as_ref()[place])
+}
+
+/// Gives the bytes of a file, piece by piece.
+pub(super) struct Writer(Context);
+
+impl Writer {
+    /// The writer, and the beginning of its file.
+    pub(super) fn begin(cluster: ClusterId, shards: u32) -> (Self, Vec<u8>) {
+        let mut writer = Self(Context::new(&SHA256));
+        let mut bytes = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
+        writer.0.update(&bytes);
+        let header = [&cluster.0.to_le_bytes()[..], &shards.to_le_bytes()].concat();
+        bytes.extend(writer.frame(&header));
+        (writer, bytes)
+    }
+
+    pub(super) fn page(&mut self, page: &Page) -> Vec<u8> {
+        let mut body = Vec::new();
+        page.put(&mut body);
+        self.frame(&body)
+    }
+
+    pub(super) fn end(mut self) -> Vec<u8> {
+        self.frame(&[])
+    }
+
+    fn frame(&mut self, body: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(body.len()).expect("a page was one answer");
+        let mut frame = [&length.to_le_bytes(), body].concat();
+        self.0.update(&frame);
+        let check = check(&self.0);
+        self.0.update(&check);
+        frame.extend(check);
+        frame
+    }
+}
+
+/// Reads a file from its start, and returns nothing that its checks do not cover.
+pub(super) struct Reader {
+    file: File,
+    path: PathBuf,
+    length: u64,
+    at: u64,
+    digest: Context,
+}
+
+impl Reader {
+    /// Also returns the cluster that the backup was taken from, and how many shards that had.
+    pub(super) fn begin(file: File, path: &Path) -> Result<(Self, ClusterId, u32), SnapshotError> {
+        let length = file.metadata().map_err(failed("read", path))?.len();
+        let mut reader = Self {
+            file,
+            path: path.to_owned(),
+            length,
+            at: 0,
+            digest: Context::new(&SHA256),
+        };
+        if reader.take(MAGIC.len())? != MAGIC {
+            return Err(reader.damaged(0, "it does not begin like a backup of shards"));
+        }
+        let found = reader.number()?;
+        // Every version has this frame: damage is not taken for a newer release.
+        let header = reader.frame()?;
+        if found > VERSION {
+            let (file, known) = (reader.path, VERSION);
+            return Err(SnapshotError::Version { file, found, known });
+        }
+        let fields = header.split_first_chunk();
+        let fields = fields.and_then(|(cluster, shards)| Some((*cluster, shards.try_into().ok()?)));
+        let (cluster, shards) = fields.ok_or_else(|| reader.damaged(0, "it has no header"))?;
+        let cluster = ClusterId(u128::from_le_bytes(cluster));
+        Ok((reader, cluster, u32::from_le_bytes(shards)))
+    }
+
+    /// The next page. None at the end, which nothing may follow.
+    pub(super) fn page(&mut self) -> Result<Option<Page>, SnapshotError> {
+        let begin = self.at;
+        let body = self.frame()?;
+        if !body.is_empty() {
+            let page = Page::take(&mut Decoder::new(body.into())).map(Some);
+            return page.map_err(|_| self.damaged(begin, "its keys cannot be read"));
+        }
+        match self.at == self.length {
+            true => Ok(None),
+            false => Err(self.damaged(self.at, "something follows its end")),
+        }
+    }
+
+    /// Stands for everything that was read so far.
+    pub(super) fn check(&self) -> [u8; CHECK] {
+        check(&self.digest)
+    }
+
+    /// Bytes of the file.
+    pub(super) const fn length(&self) -> u64 {
+        self.length
+    }
+
+    pub(super) fn damaged(&self, offset: u64, what: &'static str) -> SnapshotError {
+        let file = self.path.clone();
+        SnapshotError::Damaged { file, offset, what }
+    }
+
+    fn frame(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let begin = self.at;
+        let length = self.number()?;
+        let body = self.take(length as usize)?;
+        let expected = self.check();
+        match self.take(CHECK)? == expected {
+            true => Ok(body),
+            false => Err(self.damaged(begin, "a checksum does not match")),
+        }
+    }
+
+    fn number(&mut self) -> Result<u32, SnapshotError> {
+        let bytes = self.take(4)?;
+        Ok(u32::from_le_bytes(std::array::from_fn(|at| bytes[at])))
+    }
+
+    fn take(&mut self, count: usize) -> Result<Vec<u8>, SnapshotError> {
+        // Before memory is taken for a length that may be damaged.
+        if count as u64 > self.length - self.at {
+            return Err(self.damaged(self.at, "it ends early"));
+        }
+        let mut bytes = vec![0; count];
+        let read = self.file.read_exact_at(&mut bytes, self.at);
+        read.map_err(failed("read", &self.path))?;
+        self.digest.update(&bytes);
+        self.at += count as u64;
+        Ok(bytes)
+    }
+}
+
+/// For `map_err`: an operation that failed.
+pub(super) fn failed(
+    operation: &'static str,
+    file: &Path,
+) -> impl FnOnce(io::Error) -> SnapshotError {
+    move |error| SnapshotError::Io {
+        operation,
+        file: file.to_owned(),
+        reason: error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::target::tests::Folder;
+
+    /// As release 0.1.1 writes it. Every later one has to read it.
+    const VERSION_1: &[u8] = b"CSHARDBK\x01\0\0\0\x14\0\0\0\x07\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x03\0\0\0\xbc\xa5\x5f\x93\x04Su\xcd\
+        \x15\0\0\0\x02\x07deleted\0\x03key\x01\x05value\x60\x8f\x14j\x9c\x8a\x10v\0\0\0\0\x40\x3d\x3d\x33\x3b\x87Z\xd5";
+
+    fn page() -> Page {
+        vec![
+            ("deleted".into(), None),
+            ("key".into(), Some("value".into())),
+        ]
+    }
+
+    fn read(folder: &Folder, bytes: &[u8]) -> Result<(ClusterId, u32, Vec<Page>), SnapshotError> {
+        let path = folder.0.join("shards.backup");
+        std::fs::write(&path, bytes).expect("there is room");
+        let file = File::open(&path).expect("it was written");
+        let (mut reader, cluster, shards) = Reader::begin(file, &path)?;
+        let pages = std::iter::from_fn(|| reader.page().transpose());
+        Ok((cluster, shards, pages.collect::<Result<_, _>>()?))
+    }
+
+    #[test]
+    fn version_1_is_written_and_read() {
+        let (mut writer, mut bytes) = Writer::begin(ClusterId(7), 3);
+        bytes.extend(writer.page(&page()));
+        bytes.extend(writer.end());
+        assert_eq!(bytes, VERSION_1);
+        let found = read(&Folder::new("shards-1"), VERSION_1);
+        assert_eq!(found, Ok((ClusterId(7), 3, vec![page()])));
+    }
+
+    #[test]
+    fn any_byte_that_is_changed_missing_or_added_is_damage() {
+        let folder = Folder::new("shards-damaged");
+        let is_damaged =
+            |bytes: &[u8]| matches!(read(&folder, bytes), Err(SnapshotError::Damaged { .. }));
+        for at in 0..VERSION_1.len() {
+            let mut bytes = VERSION_1.to_vec();
+            bytes[at] ^= 0x80;
+            assert!(
+                is_damaged(&bytes) && is_damaged(&VERSION_1[..at]),
+                "byte {at}"
+            );
+        }
+        assert!(is_damaged(&[VERSION_1, b"\n"].concat()));
+    }
+}

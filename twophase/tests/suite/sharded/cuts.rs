@@ -1,0 +1,262 @@
+//! Consistent cuts, of which backups are made: what a scan finds, and what a cut costs other transactions.
+
+use super::{
+    ShardOptions, Shards,
+    cluster::{Cluster, DELAY, add, keys},
+    seeds,
+};
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, NodeId, Time, Violation, Wire as _,
+    contract::atomic_commit::Transaction,
+    kv::encode,
+    service::{Answer, Refusal},
+    sharded::store::{Item, Limits, Operation, Outcome, shard_of},
+    sim::{self, Chance, ListAppend, Settings, Workload, run_with},
+};
+use std::{collections::BTreeMap, time::Duration};
+
+/// A cut that is being read.
+struct Scan {
+    cut: Transaction,
+    made: Time,
+    /// Counts down to 1.
+    shard: u16,
+    after: Option<Bytes>,
+    found: BTreeMap<Bytes, Item>,
+}
+
+/// The usual workload, in which client 0 makes cuts and scans them a few keys at a time. What it finds is checked as a read of all
+/// keys that began and ended with the cut.
+#[derive(Default)]
+struct Scanning {
+    history: ListAppend,
+    scan: Option<Scan>,
+    /// Client 0 waits for a cut or a page, and not for a closing read.
+    is_scanning: bool,
+    scans: u64,
+}
+
+impl Scanning {
+    fn give_up(&mut self, now: Time) {
+        self.scan = None;
+        self.history
+            .answered(0, now, &Answer::Refused(Refusal::Busy));
+    }
+
+    fn complete(&mut self, mut scan: Scan) {
+        let Ok(Operation::Read { keys }) = Operation::decode(self.closing().remove(0)) else {
+            panic!("the workload closes with reads");
+        };
+        let items = keys
+            .iter()
+            .map(|key| scan.found.remove(key).unwrap_or_default());
+        let values = Outcome::Values {
+            items: items.collect(),
+        };
+        assert_eq!(scan.found, BTreeMap::new(), "keys that were never written");
+        self.history
+            .answered(0, scan.made, &Answer::Done(encode(&values)));
+        self.scans += 1;
+    }
+}
+
+impl Workload for Scanning {
+    fn next(&mut self, client: u32, now: Time, chance: &mut Chance) -> Bytes {
+        if client > 0 {
+            return self.history.next(client, now, chance);
+        }
+        self.is_scanning = true;
+        let Some(scan) = &self.scan else {
+            self.history.ask(0, now, Bytes::new());
+            return encode(&Operation::Cut {});
+        };
+        encode(&Operation::Scan {
+            cut: scan.cut,
+            shard: NodeId(scan.shard),
+            after: scan.after.clone(),
+            bytes: chance.below(400) as u32,
+        })
+    }
+
+    fn answered(&mut self, client: u32, now: Time, answer: &Answer) {
+        if client > 0 || !self.is_scanning {
+            return self.history.answered(client, now, answer);
+        }
+        let Answer::Done(body) = answer else {
+            // A page is asked for again.
+            return if self.scan.is_none() {
+                self.give_up(now)
+            };
+        };
+        match (Outcome::decode(body.clone()), self.scan.take()) {
+            (Ok(Outcome::Cut { cut, shards }), None) => {
+                self.scan = Some(Scan {
+                    cut,
+                    made: now,
+                    shard: shards as u16,
+                    after: None,
+                    found: BTreeMap::new(),
+                });
+            }
+            (Ok(Outcome::Page { items }), Some(mut scan)) => {
+                scan.after = items.last().map(|(key, _)| key.clone());
+                scan.shard -= u16::from(items.is_empty());
+                scan.found.extend(items);
+                match scan.shard {
+                    0 => self.complete(scan),
+                    _ => self.scan = Some(scan),
+                }
+            }
+            (Ok(Outcome::Refused { .. }), _) => self.give_up(now),
+            (other, _) => panic!("no answer to a cut or a scan: {other:?}"),
+        }
+    }
+
+    fn closing(&self) -> Vec<Bytes> {
+        self.history.closing()
+    }
+
+    fn ask(&mut self, client: u32, now: Time, body: Bytes) {
+        if client == 0 && std::mem::take(&mut self.is_scanning) {
+            self.give_up(now);
+        }
+        self.history.ask(client, now, body);
+    }
+
+    fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
+        let mut judged = self.history.judge()?;
+        judged.push(("scans", self.scans));
+        Ok(judged)
+    }
+}
+
+fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
+    let workload = Box::new(Scanning::default());
+    run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
+}
+
+#[test]
+fn a_scan_finds_the_keys_of_one_moment_under_all_faults() {
+    let seeds = Some(seeds()).filter(|named| *named != super::SEEDS);
+    let (seeds, mut sum) = (seeds.unwrap_or(0..30), sim::Outcome::default());
+    for seed in seeds.clone() {
+        let outcome = play(seed, &|_| {});
+        assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
+        sum.add(&outcome);
+    }
+    println!("{:?}", sum.checks);
+    assert!(
+        sum.checks["scans"] >= seeds.count() as u64,
+        "{:?}",
+        sum.checks
+    );
+}
+
+#[cfg(feature = "faults")]
+#[test]
+fn a_cut_that_does_not_wait_for_transactions_is_found() {
+    let plant = |options: &mut ShardOptions| {
+        options.fault = Some(consensus_core::sharded::PlantedBug::CutDoesNotWait);
+    };
+    let found = (0..30).find_map(|seed| play(seed, &plant).violation);
+    let property = found.map(|violation| violation.property);
+    assert!(
+        matches!(
+            property,
+            Some("conserved_totals" | "strict_serializability")
+        ),
+        "{property:?}"
+    );
+}
+
+fn scan(cut: Transaction, shard: u16) -> Operation {
+    Operation::Scan {
+        cut,
+        shard: NodeId(shard),
+        after: None,
+        bytes: 256 << 10,
+    }
+}
+
+#[test]
+fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
+    let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
+    let [first, second, _] = keys();
+    let cutting = cluster.call(0, 1, &Operation::Cut {});
+    cluster.pass(DELAY * 3);
+    cluster.client = ClientId(2);
+    let began = cluster.world.now();
+    let paid = cluster.call(1, 1, &add(&[(&first, 1), (&second, 1)]));
+    let (answered, outcome) = cluster.answer(paid);
+    assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
+    assert!(
+        answered.since(began) < DELAY * 30,
+        "{:?}",
+        answered.since(began)
+    );
+    let (_, Outcome::Cut { cut, shards: 3 }) = cluster.answer(cutting) else {
+        panic!("no cut of three shards");
+    };
+    let page = cluster.call(0, 2, &scan(cut, 2));
+    assert_eq!(cluster.answer(page).1, Outcome::Page { items: Vec::new() });
+
+    let (host, _) = cluster.hosts()[&NodeId(2)];
+    cluster.world.crash(host, None);
+    let page = cluster.call((host + 1) % 3, 3, &scan(cut, 2));
+    assert!(matches!(cluster.answer(page).1, Outcome::Refused { .. }));
+}
+
+/// Each shard has one replica, and that of the coordinator dies when the others have voted.
+#[test]
+fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
+    let options = ShardOptions {
+        replicas: Some(1),
+        ..ShardOptions::default()
+    };
+    let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
+    cluster.call(0, 1, &Operation::Cut {});
+    let in_doubt = |cluster: &Cluster| {
+        let hosts = cluster.hosts().into_values();
+        hosts.filter(|(_, in_doubt)| !in_doubt.is_empty()).count()
+    };
+    while in_doubt(&cluster) < 3 {
+        cluster.step();
+    }
+    let coordinator = shard_of(&[], 3);
+    let (host, _) = cluster.hosts()[&coordinator];
+    cluster.world.crash(host, None);
+    let other = keys()
+        .into_iter()
+        .find(|key| shard_of(key, 3) != coordinator);
+    let other = other.expect("there are three shards");
+    cluster.client = ClientId(2);
+    let began = cluster.world.now();
+    let paid = cluster.call((host + 1) % 3, 1, &add(&[(&other, 1)]));
+    let (answered, outcome) = cluster.answer(paid);
+    assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
+    let (waited, timeout) = (answered.since(began), Limits::default().timeout);
+    assert!(timeout / 4 < waited && waited < timeout, "{waited:?}");
+}
+
+/// Each copy of the question would be answered with the whole page.
+#[test]
+fn a_long_page_is_not_asked_for_again_while_it_may_be_on_its_way() {
+    let messages = |delay| {
+        let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
+        let cutting = cluster.call(0, 1, &Operation::Cut {});
+        let (_, Outcome::Cut { cut, .. }) = cluster.answer(cutting) else {
+            panic!("no cut");
+        };
+        cluster.pass(Duration::from_secs(1));
+        let (host, _) = cluster.hosts()[&NodeId(1)];
+        let asker = (host + 1) % 3;
+        let [from, to] = [asker, host].map(|place| NodeId(place as u16 + 1));
+        cluster.world.distance(from, to, delay);
+        let before = cluster.world.sent_of("Ask");
+        let page = cluster.call(asker, 2, &scan(cut, 1));
+        cluster.answer(page);
+        cluster.world.sent_of("Ask") - before
+    };
+    assert_eq!(messages(DELAY * 500), messages(DELAY));
+}
