@@ -5,9 +5,9 @@ use crate::{Boot, Lsn, NodeId, Stepper, Violation};
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 use core::{
     fmt,
-    hash::{Hash, Hasher},
+    hash::{BuildHasher as _, Hash, Hasher},
 };
-use std::hash::DefaultHasher;
+use foldhash::quality::FixedState;
 
 /// A message that was sent.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -20,11 +20,9 @@ pub struct Envelope<M> {
     pub message: M,
 }
 
-/// A hash that is the same for the same value in every run.
+/// A hash that is the same for the same value in every run. Not SipHash, which takes a third of an exploration in a test build.
 fn fingerprint(value: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
+    FixedState::default().hash_one(value)
 }
 
 /// A multiset of values without an order of their own, sorted by fingerprint: equal bags have equal order.
