@@ -37,8 +37,8 @@ struct Preference {
     is_watched: bool,
     /// Looks in a row at which each other node was fit.
     fit: SortedMap<NodeId, u32>,
-    /// What this node's log held at the last look.
-    last: Index,
+    /// What this node's log held at the last look; none if it did not lead then.
+    last: Option<Index>,
     /// How often leadership was handed over from here.
     handed: u32,
     /// Looks in a row at which this node did not lead.
@@ -65,14 +65,15 @@ impl Preference {
         voters: impl IntoIterator<Item = &'a PeerView>,
     ) -> Option<NodeId> {
         self.followed = 0;
-        let before = std::mem::replace(&mut self.last, last);
+        let before = self.last.replace(last);
         let needed = STEADY
             .saturating_mul(1 << self.handed.min(10))
             .min(STEADY_MAX);
         let (mut fit, mut steady) = (SortedMap::new(), Vec::new());
         for peer in voters {
             // A node that has what this one had at the last look keeps up, however much is written.
-            let has_caught_up = !peer.snapshot && peer.matched >= before && before > Index::ZERO;
+            let has_caught_up =
+                !peer.snapshot && before.is_some_and(|before| peer.matched >= before);
             if !has_caught_up {
                 continue;
             }
@@ -118,7 +119,7 @@ impl Preference {
     fn follows(&mut self) {
         self.fit.clear();
         self.full.clear();
-        self.last = Index::ZERO;
+        self.last = None;
         self.followed = self.followed.saturating_add(1);
         if self.followed >= STEADY_MAX {
             // The next failure of the preferred node does not follow closely on the last one.
@@ -287,6 +288,17 @@ mod tests {
             let peers = [peer(2, last), peer(3, last.saturating_sub(behind))];
             preference.look(ME, Index(last), &peers) == Some(NodeId(3))
         })
+    }
+
+    /// A leader of Multi-Paxos writes no entry of its own: the groups of a new cluster were never spread over its nodes.
+    #[test]
+    fn a_group_whose_log_is_empty_gets_its_preferred_leader() {
+        let mut preference = preferring(3);
+        let mut looks = (0..=STEADY).map(|_| preference.look(ME, Index::ZERO, &[peer(3, 0)]));
+        assert_eq!(
+            looks.position(|to| to == Some(NodeId(3))),
+            Some(STEADY as usize)
+        );
     }
 
     /// A status after each second counted as two looks, and halved the quarter of an hour.
