@@ -80,6 +80,9 @@ pub(crate) struct Phases<A: Algorithm> {
     pub(crate) faults: Faults,
     /// Works in the safety phase.
     pub(super) operator: Option<Operator>,
+    /// A leader whose disk is full hands leadership over when it is called, which a real node does after a while. One that rests writes
+    /// nothing, and would lead for ever.
+    pub(super) full_disks_hand_over: bool,
     workload: Box<dyn Workload>,
     clients: Vec<Client>,
     behaviour: Clients,
@@ -118,6 +121,7 @@ impl<A: Algorithm> Phases<A> {
             world,
             faults,
             operator: None,
+            full_disks_hand_over: false,
             workload,
             clients: (0..behaviour.count)
                 .map(|_| Client {
@@ -219,20 +223,21 @@ impl<A: Algorithm> Phases<A> {
     }
 
     fn until(&mut self, phase: Phase) -> Result<(), Violation> {
-        while self.phase < phase && self.step()? != Step::Idle {}
+        while self.phase < phase {
+            match self.world.step()? {
+                Step::Idle => break,
+                step => self.follow(step)?,
+            }
+        }
         Ok(())
     }
 
-    /// Advances to the next event.
-    pub(super) fn step(&mut self) -> Result<Step, Violation> {
-        let step = self.world.step()?;
-        match step {
-            Step::Event => {}
-            Step::Idle => return Ok(step),
-            Step::Called(word) => self.called(Callback::read(word))?,
+    /// Does what a step of the world calls for.
+    pub(super) fn follow(&mut self, step: Step) -> Result<(), Violation> {
+        if let Step::Called(word) = step {
+            self.called(Callback::read(word))?;
         }
-        self.react()?;
-        Ok(step)
+        self.react()
     }
 
     /// Lets faults and clients react to what the nodes have done.

@@ -4,6 +4,7 @@
 use consensus_core::{
     Algorithm, Members, NodeId, Protocol,
     contract::replicated_log::{Event, Request},
+    fault::FaultKind,
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
     sim::{Outcome, Settings, World, measure::Laboratory, run_groups, run_hosted},
@@ -132,4 +133,18 @@ fn groups_that_fail_together_with_their_machines_keep_every_promise() {
         sum.add(&outcome);
     }
     sum.assert_busy(20, 5_000);
+}
+
+/// It would write nothing, and so lead for ever while it refuses every call.
+#[test]
+fn a_leader_at_rest_whose_disk_is_full_hands_over() {
+    let settings = Settings {
+        faults: vec![FaultKind::Enospc],
+        operations: 8,
+        ..Settings::default()
+    };
+    for seed in 0..60 {
+        let outcome = run_groups::<MultiPaxos>(seed, &settings, 4, &|_| {}, None);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
 }

@@ -2,17 +2,22 @@
 
 use consensus_core::{
     GroupId, Lsn, NodeId, Time,
+    fault::FaultKind,
     sim::{Outcome, Settings, Watch, World, run_groups},
 };
 use raft::Raft;
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 const GROUPS: u16 = 4;
 
 /// A replica as it was last seen.
 #[derive(Clone, Copy, Default)]
 struct Replica {
-    is_up: bool,
+    crashes: u64,
     rests: bool,
     last: Lsn,
     synced: Lsn,
@@ -26,6 +31,8 @@ struct Machine {
     written: Vec<(GroupId, Lsn)>,
     /// When it was last looked at.
     at: Time,
+    /// It has crashed then. A start is not seen before the replica's first batch, which a pause may delay.
+    has_crashed: bool,
 }
 
 #[derive(Default, Debug)]
@@ -44,7 +51,8 @@ impl Machine {
         }
         let replica = self.replicas.entry(group).or_default();
         let protocol = world.protocol(node);
-        replica.is_up = protocol.is_some();
+        replica.crashes += u64::from(protocol.is_none());
+        self.has_crashed |= protocol.is_none();
         replica.rests = protocol.is_some_and(Raft::is_resting);
         let mut last = replica.synced;
         for (lsn, _, is_synced) in world.records(node) {
@@ -60,11 +68,8 @@ impl Machine {
     /// Once everything that happens at one instant has happened.
     fn check(&mut self, counts: &mut Counts) {
         let replicas = || self.replicas.values();
-        let is_up = replicas().any(|replica| replica.is_up);
-        assert!(
-            replicas().all(|replica| replica.is_up == is_up),
-            "a part of a machine is up"
-        );
+        let crashes: BTreeSet<u64> = replicas().map(|replica| replica.crashes).collect();
+        assert!(crashes.len() <= 1, "a part of a machine has crashed");
         let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced;
         let durable = self.written.iter().take_while(|it| is_durable(it)).count();
         let rest = self.written.split_off(durable);
@@ -74,7 +79,7 @@ impl Machine {
         );
         let resting = replicas().filter(|replica| replica.rests).count();
         counts.some_rest += u64::from(0 < resting && resting < self.replicas.len());
-        if is_up {
+        if !std::mem::take(&mut self.has_crashed) {
             self.written = rest;
         } else {
             counts.crashes += 1;
@@ -107,6 +112,29 @@ fn groups_fail_together_with_their_machines_and_keep_every_promise() {
     assert!(
         counts.crashes > 100 && counts.common_losses > 10 && counts.some_rest > 1_000,
         "{counts:?}"
+    );
+}
+
+#[test]
+fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
+    let settings = Settings {
+        faults: vec![FaultKind::Lost],
+        ..Settings::default()
+    };
+    let mut sum = Outcome::default();
+    for seed in 0..20 {
+        let outcome = run_groups::<Raft>(seed, &settings, GROUPS, &|_| {}, None);
+        let count = |kind| outcome.faults.get(&kind).copied().unwrap_or_default();
+        // Nodes that are down in the end have not restarted.
+        assert!(count(FaultKind::Lost) <= count(FaultKind::Restart) + outcome.nodes as u64);
+        sum.add(&outcome);
+    }
+    assert!(
+        sum.faults
+            .keys()
+            .eq(BTreeSet::from([FaultKind::Lost, FaultKind::Restart]).iter()),
+        "{:?}",
+        sum.faults
     );
 }
 

@@ -185,19 +185,10 @@ impl Faults {
     }
 
     pub(crate) fn begin<A: Algorithm>(&mut self, world: &mut World<A>) {
-        for (at, strike) in self.first_strikes(world.now) {
-            world.call_at(at, strike.word());
+        for (i, source) in self.sources.iter_mut().enumerate() {
+            let at = Time::from_nanos(world.now + source.chance.exponential(source.first));
+            world.call_at(at, Callback::Strike(i as u32).word());
         }
-    }
-
-    /// When each kind strikes first. It goes on in the world that calls back.
-    pub(crate) fn first_strikes(&mut self, now: u64) -> Vec<(Time, Callback)> {
-        let sources = self.sources.iter_mut().zip(0..);
-        let first = |(source, index): (&mut Source, u32)| {
-            let at = Time::from_nanos(now + source.chance.exponential(source.first));
-            (at, Callback::Strike(index))
-        };
-        sources.map(first).collect()
     }
 
     fn count(&mut self, kind: FaultKind) {

@@ -3,7 +3,7 @@
 //! Each group is a world of its own, with its clients and its history, and all advance in one order of time. A fault strikes in one
 //! of them. What it does to a machine or a link is then done to the others at the same instant.
 
-mod machine;
+mod machine_state;
 mod shared_log;
 
 use super::{
@@ -23,7 +23,7 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::VecDeque, format, vec::Vec};
 use core::{hash::Hasher as _, mem};
-use machine::Machine;
+use machine_state::MachineState;
 use shared_log::SharedLog;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -85,7 +85,9 @@ pub fn run_groups<A: Algorithm>(
         // Some groups have time to rest between their operations, while others keep the disk busy.
         clients.think <<= chance.below(4);
         let calm = Faults::draw(seed, &[], 0);
-        all.push(Phases::new(world, calm, workload, clients, needed));
+        let mut phases = Phases::new(world, calm, workload, clients, needed);
+        phases.full_disks_hand_over = true;
+        all.push(phases);
     }
     let mut hosts = Hosts::new(all, faults, chance);
     let whole = || hosts.whole(seed, settings, &mut outcome);
@@ -99,7 +101,9 @@ struct Hosts<A: Algorithm> {
     groups: Vec<Phases<A>>,
     /// Lent to the group whose turn it is.
     faults: Faults,
-    machines: Vec<(Machine, SharedLog)>,
+    machines: Vec<(MachineState, SharedLog)>,
+    /// How often each group had lost records, and torn them, when it last saw a crash.
+    losses: Vec<(u64, u64)>,
     /// Groups that have changed, and whose faults, clients and neighbours have yet to react.
     changed: VecDeque<usize>,
     /// The group whose turn it is, or was last.
@@ -113,9 +117,10 @@ struct Hosts<A: Algorithm> {
 
 impl<A: Algorithm> Hosts<A> {
     fn new(groups: Vec<Phases<A>>, faults: Faults, chance: Chance) -> Self {
-        let machine = |node| (Machine::of(node), SharedLog::new(groups.len()));
+        let machine = |node| (MachineState::of(node), SharedLog::new(groups.len()));
         Self {
             machines: groups[0].world.nodes.iter().map(machine).collect(),
+            losses: alloc::vec![(0, 0); groups.len()],
             groups,
             faults,
             changed: VecDeque::new(),
@@ -145,11 +150,7 @@ impl<A: Algorithm> Hosts<A> {
             self.groups[group].begin(self.chance.bits(), &share)?;
             self.end_turn(group);
         }
-        // A fault aims at the leader of the group in which it strikes.
-        for (at, strike) in self.faults.first_strikes(0) {
-            let group = self.chance.below(count as u64) as usize;
-            self.groups[group].world.call_at(at, strike.word());
-        }
+        self.faults.begin(&mut self.groups[0].world);
         self.until(Phase::Lingering)?;
         for group in 0..count {
             self.with(group, &mut |phases| phases.begin_liveness(seed, settings))?;
@@ -180,15 +181,22 @@ impl<A: Algorithm> Hosts<A> {
         Ok(())
     }
 
-    fn step(&mut self, group: usize) -> Result<(), Violation> {
+    fn step(&mut self, mut group: usize) -> Result<(), Violation> {
         let mut step = Step::Idle;
         self.with(group, &mut |phases| {
-            step = phases.step()?;
+            step = phases.world.step()?;
             Ok(())
         })?;
-        if let Step::Called(word) = step
-            && matches!(Callback::read(word), Callback::Strike(_) | Callback::End(_))
-        {
+        let called = match step {
+            Step::Called(word) => Some(Callback::read(word)),
+            Step::Event | Step::Idle => None,
+        };
+        if let Some(Callback::Strike(_)) = called {
+            // A fault aims at the leader of the group in which it strikes, or waits for a write of that group.
+            group = self.chance.below(self.groups.len() as u64) as usize;
+        }
+        self.with(group, &mut |phases| phases.follow(step))?;
+        if let Some(Callback::Strike(_) | Callback::End(_)) = called {
             let network = self.groups[group].world.network.clone();
             for other in &mut self.groups {
                 other.world.network.follow(&network);
@@ -216,15 +224,25 @@ impl<A: Algorithm> Hosts<A> {
     /// What has happened to the machines of `group` happens to the other replicas on them.
     fn spread(&mut self, group: usize) -> Result<(), Violation> {
         for place in 0..self.machines.len() {
-            let world = &self.groups[group].world;
+            let world = &mut self.groups[group].world;
             let (node, (before, log)) = (&world.nodes[place], &mut self.machines[place]);
-            let (machine, synced) = (Machine::of(node), node.disk.synced());
+            let (machine, synced) = (MachineState::of(node), node.disk.synced());
             if machine == *before && synced <= log.synced(group) {
                 continue;
             }
             if before.is_up && !machine.is_up {
-                let may_lose = world.loses != (false, false);
-                log.crash(group, synced, may_lose.then_some(&mut self.chance));
+                let (_, may_tear) = world.loses;
+                let has_lost = mem::replace(&mut self.losses[group], world.losses) != world.losses;
+                let left = |in_doubt| match may_tear {
+                    true if self.chance.one_in(1, 2) => self.chance.within(0..=in_doubt),
+                    false if !has_lost => in_doubt,
+                    _ => 0,
+                };
+                // Counted once, however many groups it hits.
+                if log.crash(group, synced, left) && !has_lost {
+                    world.losses.1 += 1;
+                    self.losses[group] = world.losses;
+                }
             } else {
                 log.sync(group, synced);
             }
@@ -232,7 +250,7 @@ impl<A: Algorithm> Hosts<A> {
             for other in 0..self.groups.len() {
                 let node = &self.groups[other].world.nodes[place];
                 let synced = self.machines[place].1.synced(other);
-                if Machine::of(node) != machine || node.disk.synced() < synced {
+                if MachineState::of(node) != machine || node.disk.synced() < synced {
                     self.change(other, &mut |world| machine.impose(world, place, synced))?;
                 }
             }

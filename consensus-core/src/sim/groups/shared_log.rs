@@ -1,6 +1,6 @@
 //! The order in which the groups of one machine have written to its log. A sync and a crash both keep a prefix of it.
 
-use crate::{Lsn, sim::chance::Chance};
+use crate::Lsn;
 use alloc::{collections::VecDeque, vec, vec::Vec};
 
 #[derive(Clone, Debug)]
@@ -44,28 +44,26 @@ impl SharedLog {
         }
     }
 
-    /// A crash has left `group` its records up to `kept`. The log ends somewhere before its next one: where `chance` draws, and
-    /// without it as late as possible. What is left counts as [synced](Self::synced).
-    pub(super) fn crash(&mut self, group: usize, kept: Lsn, chance: Option<&mut Chance>) {
+    /// A crash has left `group` its records up to `kept`. The log ends somewhere before its next one: `left` is told how many records
+    /// of others are in between, and returns how many of them stay. They count as [synced](Self::synced). Returns whether any is lost.
+    pub(super) fn crash(&mut self, group: usize, kept: Lsn, left: impl FnOnce(u64) -> u64) -> bool {
         self.write(group, kept);
         self.sync(group, kept);
         let of_others = self.unsynced.iter();
         let in_doubt = of_others.take_while(|(writer, _)| *writer != group).count();
-        let left = chance.map_or(in_doubt, |chance| match chance.one_in(1, 2) {
-            true => 0,
-            false => chance.within(0..=in_doubt as u64) as usize,
-        });
+        let left = left(in_doubt as u64) as usize;
+        let has_lost = left < self.unsynced.len();
         for (writer, lsn) in self.unsynced.drain(..).take(left) {
             self.synced[writer] = lsn;
         }
         self.last.clone_from(&self.synced);
+        has_lost
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use alloc::collections::BTreeSet;
 
     /// Written in the order a1 b1 a2 b2 b3 c1 a3 c2.
     fn interleaved() -> SharedLog {
@@ -91,19 +89,21 @@ mod tests {
 
     #[test]
     fn a_crash_leaves_any_prefix_that_fits_what_one_group_has_kept() {
-        let left = |seed| {
+        let left = |left| {
             let mut log = interleaved();
-            log.crash(0, Lsn(2), Some(&mut Chance::new(seed, 0)));
+            assert!(log.crash(0, Lsn(2), |in_doubt| in_doubt.min(left)));
             synced(&log)
         };
-        let all: BTreeSet<_> = (0..100).map(left).collect();
-        assert_eq!(all, [[2, 1, 0], [2, 2, 0], [2, 3, 0], [2, 3, 1]].into());
+        assert_eq!(
+            [0, 1, 2, 9].map(left),
+            [[2, 1, 0], [2, 2, 0], [2, 3, 0], [2, 3, 1]]
+        );
     }
 
     #[test]
     fn numbers_of_lost_records_are_used_again() {
         let mut log = interleaved();
-        log.crash(1, Lsn(1), None);
+        log.crash(1, Lsn(1), |in_doubt| in_doubt);
         assert_eq!(synced(&log), [2, 1, 0]);
         log.write(2, Lsn(1));
         log.write(1, Lsn(2));

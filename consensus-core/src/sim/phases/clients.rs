@@ -3,7 +3,7 @@
 use super::{Client, MILLI, OPERATOR, OWED, Phase, Phases, Received};
 use crate::{
     Algorithm, ClientId, Contract, NodeId, Sequence, Time, Violation,
-    service::{Answer, Call, CallId, Refusal},
+    service::{Answer, Call, CallId, Manage, Refusal},
     sim::{faults::Callback, trace, workload::is_for_good},
 };
 use alloc::format;
@@ -115,6 +115,10 @@ impl<A: Algorithm> Phases<A> {
                 answer: None,
                 overtaken_by: None,
             });
+        }
+        if self.full_disks_hand_over && self.world.nodes[place].disk.full {
+            let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
+            self.world.manage(place, id, Manage::Transfer(None))?;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::{
 
 /// The state of a machine's process, clock and disk, as far as faults change it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Machine {
+pub(super) struct MachineState {
     pub(super) is_up: bool,
     paused: u32,
     slow: u64,
@@ -18,7 +18,7 @@ pub(super) struct Machine {
     damage: Option<FaultKind>,
 }
 
-impl Machine {
+impl MachineState {
     /// The machine as one of its replicas finds it.
     pub(super) fn of<A: Algorithm>(node: &Node<A>) -> Self {
         Self {
@@ -47,7 +47,10 @@ impl Machine {
         node.disk.full |= self.is_full;
         let covered = synced.0.saturating_sub(node.disk.synced().0);
         if !self.is_up {
+            // The group in which the crash began has counted it.
+            let counted = world.losses;
             world.crash(place, Some(Keep::Torn(covered)));
+            world.losses = counted;
         } else if !before.is_up {
             world.start(place)?;
         } else if covered > 0 {
