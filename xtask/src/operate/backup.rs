@@ -39,12 +39,17 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
     // A signal drops the part that has arrived: it is a copy of users' data.
     reach::run_stoppable(async {
         let client = reach::client_to(&nodes)?;
-        let group = match nodes.reach() {
-            Some(reach) => reach::group(&Config::read(&reach.config)?, flags.group)?,
+        let config = nodes.config.as_deref().map(Config::read).transpose()?;
+        let client = client.group(match &config {
+            Some(config) => reach::group(config, flags.group)?,
             None => reach::service_group(&client, flags.group).await?,
+        });
+        // The nodes of a service say whether they have shards.
+        let of_log = match config.and_then(|config| config.shards) {
+            Some(_) => Err(BackupError::HasShards),
+            None => client.backup(&flags.file, &options).await,
         };
-        let client = client.group(group);
-        match client.backup(&flags.file, &options).await {
+        match of_log {
             Err(BackupError::HasShards) if flags.node.is_some() => {
                 return Err(refusal(
                     "--node is for a replicated log: shards are read at their leaders",

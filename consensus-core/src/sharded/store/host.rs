@@ -40,7 +40,7 @@ struct Read {
 
 /// A question for the next keys of a cut.
 #[derive(Debug)]
-struct Scan {
+struct PageRequest {
     asker: Asker,
     cut: Transaction,
     after: Option<Bytes>,
@@ -71,7 +71,7 @@ pub(super) struct Hosted {
     /// None once everything is restored. Until then, transactions wait here.
     waiting: Option<Vec<(Asker, Ask)>>,
     reads: BTreeMap<Token, Read>,
-    scans: SortedMap<Token, Scan>,
+    scans: SortedMap<Token, PageRequest>,
     /// The shard's members, and the questions for them.
     pub(super) members: Option<Group>,
     surveys: SortedMap<Token, Asker>,
@@ -173,7 +173,7 @@ impl Hosted {
             }
             Ok(Ask::Scan { cut, after, bytes }) => {
                 let bytes = self.read_bytes_max.min(bytes as usize);
-                let scan = Scan {
+                let scan = PageRequest {
                     asker,
                     cut,
                     after,

@@ -122,7 +122,7 @@ pub(super) fn has_shards(status: &serde_json::Value) -> bool {
 }
 
 /// Reads a cut page by page. The shards take turns, so that none gives its cut up as unused.
-struct Scan<'a> {
+struct CutReader<'a> {
     client: &'a Client,
     cut: Transaction,
     shards: u32,
@@ -130,7 +130,7 @@ struct Scan<'a> {
     left: VecDeque<(NodeId, Option<Bytes>)>,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> CutReader<'a> {
     async fn begin(client: &'a Client, patience: Duration) -> Result<Self, BackupError> {
         let within = patience.min(LED_WITHIN);
         let Outcome::Cut { cut, shards } = client.ask_shards(&Operation::Cut {}, within).await?
@@ -205,7 +205,7 @@ impl Client {
 
     async fn copy_cut(&self, file: &Path, options: &BackupOptions) -> Result<Target, BackupError> {
         let target = Target::create(file)?;
-        let mut scan = Scan::begin(self, options.patience).await?;
+        let mut scan = CutReader::begin(self, options.patience).await?;
         let (mut writer, header) = Writer::begin(self.cluster(), scan.shards);
         let mut target = target.write_aside(header.into()).await?;
         // A turn of all shards takes a second at most, however slow the copy is to be.

@@ -1,7 +1,7 @@
 //! Writes a backup of shards into a new store, by transactions.
 
 use super::{
-    Scan, ShardBackup,
+    CutReader, ShardBackup,
     format::{Page, Reader, failed},
     with_cuts, with_value,
 };
@@ -53,14 +53,14 @@ struct Batch {
     bytes: usize,
 }
 
-struct Restore<'a> {
+struct ShardLoader<'a> {
     session: Session,
     /// Keys with a value that are written.
     keys: u64,
     progress: &'a mut (dyn FnMut(u64) + Send),
 }
 
-impl Restore<'_> {
+impl ShardLoader<'_> {
     /// One transaction has keys of one shard alone, and so is one command of its group.
     async fn write_all(&mut self, mut reader: Reader, shards: u16) -> Result<Reader, String> {
         let mut batches: Vec<Batch> = (0..shards.max(1)).map(|_| Batch::default()).collect();
@@ -140,7 +140,7 @@ impl Client {
         let (reader, ..) = opened.await.map_err(BackupError::from)?;
         self.require_shards().await?;
         let look = || async {
-            let mut scan = Scan::begin(self, LED_WITHIN).await?;
+            let mut scan = CutReader::begin(self, LED_WITHIN).await?;
             Ok((scan.next(0, LED_WITHIN).await?, scan.shards))
         };
         let (None, shards) = with_cuts(look).await? else {
@@ -148,7 +148,7 @@ impl Client {
         };
         let shards = u16::try_from(shards).map_err(|_| BackupError::NoShards)?;
         let session = self.session(WRITTEN_WITHIN).await;
-        let mut restore = Restore {
+        let mut restore = ShardLoader {
             session: session.map_err(|_| BackupError::ShardsUnled)?,
             keys: 0,
             progress: &mut progress,
