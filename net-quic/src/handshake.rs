@@ -2,7 +2,7 @@
 
 use crate::config::Limits;
 use crate::frame::{FrameError, Frames};
-use crate::hello::{Hello, common};
+use crate::hello::{Admission, Hello, common};
 use crate::identity::{Name, Role};
 use crate::stats::{Counter, Stats};
 use consensus_core::NodeId;
@@ -59,8 +59,8 @@ impl From<FrameError> for Refused {
 pub(crate) struct Settled {
     pub(crate) name: Name,
     pub(crate) hello: Hello,
-    /// Whether this node has said that the first group has added it.
-    pub(crate) said_joined: bool,
+    /// What this node has said about the first group having added it.
+    pub(crate) said: Admission,
     pub(crate) version: u8,
     /// The stream of the hellos; clients go on with it.
     pub(crate) send: SendStream,
@@ -233,7 +233,7 @@ fn settle(
     Ok(Settled {
         name,
         hello,
-        said_joined: ours.joined,
+        said: ours.admission(),
         version,
         send,
         frames,

@@ -30,7 +30,24 @@ const JOINED: u8 = 1 << 7;
 /// With the next bit: an entry follows. The first release does not read it.
 const READMITTED: u8 = JOINED | 1 << 6;
 
+/// How much a hello says about the group having added its sender.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Admission {
+    None,
+    Joined,
+    /// And as of which entry of the log.
+    ByEntry,
+}
+
 impl Hello {
+    pub(crate) const fn admission(&self) -> Admission {
+        match (self.joined, self.readmitted) {
+            (false, _) => Admission::None,
+            (true, None) => Admission::Joined,
+            (true, Some(_)) => Admission::ByEntry,
+        }
+    }
+
     /// Its bytes, without a length: it never changes its size, in no version.
     pub(crate) fn encode(&self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
@@ -41,10 +58,10 @@ impl Hello {
         out.put_u128_le(self.disk.0);
         out.put_u32_le(self.boot.0);
         out.put_u8(*self.versions.start());
-        let joined = match (self.joined, self.readmitted) {
-            (false, _) => 0,
-            (true, None) => JOINED,
-            (true, Some(_)) => READMITTED,
+        let joined = match self.admission() {
+            Admission::None => 0,
+            Admission::Joined => JOINED,
+            Admission::ByEntry => READMITTED,
         };
         out.put_u8(*self.versions.end() & !JOINED | joined);
         out.put_u32_le(self.frame_bytes_max);

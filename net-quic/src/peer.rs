@@ -288,9 +288,10 @@ impl Peer {
         self.state().disk
     }
 
-    /// Whether the first group has added it later, as it said when it last connected.
-    pub(crate) fn has_joined(&self) -> bool {
-        self.state().joined
+    /// Whether the first group has added it later, and as of which entry, as it said when it last connected. Zero: it has named none.
+    pub(crate) fn joined(&self) -> Option<Index> {
+        let state = self.state();
+        state.joined.then(|| state.readmitted.unwrap_or_default())
     }
 
     pub(crate) fn is_connected(&self) -> bool {

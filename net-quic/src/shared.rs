@@ -106,12 +106,12 @@ impl fmt::Debug for Shared {
 impl Shared {
     /// What this node says of itself when it connects.
     pub(crate) fn hello(&self) -> Hello {
+        let named_at = Index(self.named_at.load(Relaxed));
+        // A host is told of no entry: it knows one once the log of its first group does.
+        let says_entry = self.hello.readmitted.is_some() || self.is_host && named_at > Index::ZERO;
         Hello {
             joined: self.joined.load(Relaxed),
-            readmitted: self
-                .hello
-                .readmitted
-                .map(|_| Index(self.named_at.load(Relaxed))),
+            readmitted: says_entry.then_some(named_at),
             ..self.hello.clone()
         }
     }
@@ -141,10 +141,15 @@ impl Shared {
             Some(_) => named == Some(self.hello.disk),
             None => self.is_host && named == Some(self.hello.disk),
         };
-        if has_joined && group.is_settled {
+        if !has_joined {
+            return;
+        }
+        let said = self.hello().admission();
+        if group.is_settled {
             self.named_at.store(group.index.0, Relaxed);
         }
-        if has_joined && !self.joined.swap(true, Relaxed) {
+        self.joined.store(true, Relaxed);
+        if said != self.hello().admission() {
             for peer in self.roster.all() {
                 if let Some(connection) = peer.disconnect() {
                     connection.close(connection::CLOSED, JOINED);
@@ -158,7 +163,7 @@ impl Shared {
     /// Ends a connection whose handshake was under way when [`join`](Self::join) ended the others. Called once it counts: `join`
     /// finds it from then on.
     pub(crate) fn end_outdated(&self, connection: &quinn::Connection, settled: &Settled) {
-        if settled.said_joined != self.joined.load(Relaxed) {
+        if settled.said != self.hello().admission() {
             connection.close(connection::CLOSED, JOINED);
         }
     }

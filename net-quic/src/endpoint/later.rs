@@ -1,7 +1,7 @@
 //! An endpoint for callers that must not keep it alive. Once it is gone they find nothing, and what they report is dropped.
 
 use super::Endpoint;
-use consensus_core::{DiskId, GroupId, NodeId};
+use consensus_core::{DiskId, GroupId, Index, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 impl Endpoint {
@@ -73,13 +73,12 @@ impl Endpoint {
         Box::new(move |node| shared.upgrade()?.roster.find(node)?.disk())
     }
 
-    /// Whether the first group has added a node later, as that says.
-    pub(crate) fn joined_later(&self) -> Box<dyn Fn(NodeId) -> bool + Send + Sync + 'static> {
+    /// Whether the first group has added a node later, and as of which entry, as that says.
+    pub(crate) fn joined_later(
+        &self,
+    ) -> Box<dyn Fn(NodeId) -> Option<Index> + Send + Sync + 'static> {
         let shared = Arc::downgrade(&self.shared);
-        Box::new(move |node| {
-            let peer = shared.upgrade().and_then(|shared| shared.roster.find(node));
-            peer.is_some_and(|peer| peer.has_joined())
-        })
+        Box::new(move |node| shared.upgrade()?.roster.find(node)?.joined())
     }
 
     /// As [`disks_later`](Self::disks_later), of nodes that are connected now.

@@ -23,6 +23,9 @@
 //! nothing but its node is taken for the founder only on the disk with which it founded the group: see
 //! [`disks`](super::disks). One that the group has taken in says so, for a receiver whose log lags behind that.
 //!
+//! It also says by which committed entry its log names it. A receiver whose log ends its members before that entry takes it in place of
+//! the disk that it knows, and answers it as it would a founder: the sender may lead, and be the only one from which it can catch up.
+//!
 //! Nodes without a host take part in the first group, and their messages name no replica. There the disk of the connection
 //! counts, and a node says when it connects whether the group has taken it in.
 
@@ -30,7 +33,7 @@ use super::disks::MemberDisks;
 use crate::{Inbound, host_peers::HostPeers, peer::is_same_device};
 use bytes::{Buf, Bytes};
 use consensus_core::{
-    Class, DecodeError, Decoder, DiskId, Field, GroupId, Lsn, NodeId, Wire,
+    Class, DecodeError, Decoder, DiskId, Field, GroupId, Index, Lsn, NodeId, Wire,
     runtime::{Inbox, Transport},
     service::Group,
     sorted::SortedMap,
@@ -38,8 +41,8 @@ use consensus_core::{
 use std::{
     cmp::Ordering,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -86,19 +89,29 @@ struct Sender {
     removed: Lsn,
     /// The group has taken it in, rather than having been founded with it.
     was_added: bool,
+    /// The newest committed members in its log that name it; zero for a founder, and until it has caught up.
+    named_at: Index,
 }
 
 impl Sender {
-    /// In one number: messages are many, and small.
+    /// A founder takes one byte: messages are many, and small.
     fn put(self, out: &mut Vec<u8>) {
         (self.removed.0 << 1 | u64::from(self.was_added)).put(out);
+        if self.was_added {
+            self.named_at.put(out);
+        }
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         let both = u64::take(input)?;
+        let was_added = both & 1 == 1;
         Ok(Self {
             removed: Lsn(both >> 1),
-            was_added: both & 1 == 1,
+            was_added,
+            named_at: match was_added {
+                true => Index::take(input)?,
+                false => Index::ZERO,
+            },
         })
     }
 }
@@ -115,6 +128,10 @@ pub(super) struct Names {
     is_founder: bool,
     /// Its own log names it: always true of one that joins.
     was_added: AtomicBool,
+    /// As in [`Sender`].
+    named_at: AtomicU64,
+    /// Replicas on another disk than this log has named, with the entry that they know of. They count until this log has that entry.
+    later: Mutex<SortedMap<NodeId, (Index, DiskId)>>,
     /// Set once the replica runs.
     group: OnceLock<watch::Receiver<Option<Arc<Group>>>>,
     disks: MemberDisks,
@@ -138,6 +155,8 @@ impl Names {
             is_known: AtomicBool::new(is_founder),
             is_founder,
             was_added: AtomicBool::new(!is_founder),
+            named_at: AtomicU64::new(0),
+            later: Mutex::default(),
             group: OnceLock::new(),
             disks,
             warned: Mutex::default(),
@@ -150,19 +169,51 @@ impl Names {
         let _ = self.group.set(group);
     }
 
-    /// The identities that the group's log has for `node`: several while one replaces the other.
-    fn named(&self, node: NodeId, mut each: impl FnMut(DiskId)) {
-        let Some(group) = self.group.get() else {
-            return;
+    /// Goes through the identities that the group's log has for `node`: several while one replaces the other. Returns the entry that
+    /// says so, and whether it is settled.
+    fn named(&self, node: NodeId, mut each: impl FnMut(DiskId)) -> (Index, bool) {
+        let group = self.group.get().map(|group| group.borrow());
+        let Some(group) = group.as_ref().and_then(|group| group.as_deref()) else {
+            return (Index::ZERO, false);
         };
-        let group = group.borrow();
-        let Some(members) = group.as_deref().map(|group| &group.members) else {
-            return;
-        };
+        let members = &group.members;
         let all = members.voters.iter().chain(&members.learners);
         all.chain(&members.outgoing)
             .filter(|member| member.node == node)
             .for_each(|member| each(member.disk));
+        (group.index, group.is_settled)
+    }
+
+    fn later(&self) -> MutexGuard<'_, SortedMap<NodeId, (Index, DiskId)>> {
+        self.later.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The entry that names another replica for `node`, and that replica, if it comes after the members of `as_of`.
+    fn successor(&self, node: NodeId, as_of: Index) -> Option<(Index, DiskId)> {
+        let later = self.later().get(&node).copied();
+        later.filter(|(entry, _)| *entry > as_of)
+    }
+
+    /// Whether a sender is the newest replica of `node` that is known, if that is later than the members of `as_of`. None: these
+    /// decide. `is_other`: they name another disk.
+    fn is_successor(
+        &self,
+        node: NodeId,
+        sender: Sender,
+        as_of: Index,
+        is_other: bool,
+    ) -> Option<bool> {
+        let known = self.successor(node, as_of);
+        let is_later = sender.named_at > known.map_or(as_of, |(entry, _)| entry);
+        if known.is_none() && !(is_other && is_later) {
+            return None;
+        }
+        let replica = identity((self.disks.connected)(node)?, sender.removed);
+        if is_later {
+            self.later().insert(node, (sender.named_at, replica));
+        }
+        // After a restart it names no entry for a while.
+        Some(is_later || known.is_some_and(|(_, known)| known == replica))
     }
 
     /// Whether the group has settled that `node` does not vote, so that it needs no promises of an earlier disk.
@@ -176,14 +227,15 @@ impl Names {
     /// For whom a message to `node` is meant.
     fn of(&self, node: NodeId) -> Name {
         let (mut first, mut are_several) = (None, false);
-        self.named(node, |disk| {
+        let (as_of, _) = self.named(node, |disk| {
             are_several |= *first.get_or_insert(disk) != disk;
         });
+        let is_named = are_several || first.is_some_and(|disk| disk != DiskId::default());
         match first {
+            _ if !is_named || self.successor(node, as_of).is_some() => Name::FOUNDER,
             // One cannot be asked without the other being counted.
-            Some(_) if are_several => Name::NOBODY,
-            Some(disk) if disk != DiskId::default() => Name::of(disk),
-            _ => Name::FOUNDER,
+            Some(disk) if !are_several => Name::of(disk),
+            _ => Name::NOBODY,
         }
     }
 
@@ -196,21 +248,26 @@ impl Names {
         is_known
     }
 
-    /// Whether its own log names this replica.
+    /// Whether its own log names this replica. Notes by which entry.
     fn is_named(&self) -> bool {
         let mut is_named = false;
-        self.named(self.node, |disk| is_named |= disk == self.identity);
+        let (as_of, is_settled) = self.named(self.node, |disk| is_named |= disk == self.identity);
+        if is_named && is_settled {
+            // An entry that is not committed may stand after the one that has removed this replica.
+            self.named_at.store(as_of.0, Relaxed);
+        }
         is_named
     }
 
     /// What this replica says of itself.
     fn sender(&self) -> Sender {
-        if !self.was_added.load(Relaxed) && self.is_named() {
+        if self.is_named() {
             self.was_added.store(true, Relaxed);
         }
         Sender {
             removed: self.removed,
             was_added: self.was_added.load(Relaxed),
+            named_at: Index(self.named_at.load(Relaxed)),
         }
     }
 
@@ -232,7 +289,7 @@ impl Names {
     /// Whether a message of the replica at `node` is of one that the group still knows, or of a later one.
     fn is_current(&self, node: NodeId, sender: Sender) -> bool {
         let (mut is_current, mut is_named, mut is_other) = (true, false, false);
-        self.named(node, |named| {
+        let (as_of, _) = self.named(node, |named| {
             if named != DiskId::default() {
                 is_named = true;
                 match (self.disks.connected)(node) {
@@ -243,6 +300,9 @@ impl Names {
                 }
             }
         });
+        if is_named && let Some(is_successor) = self.is_successor(node, sender, as_of, is_other) {
+            (is_current, is_other) = (true, !is_successor);
+        }
         is_other |= !is_named
             && !sender.was_added
             && !self.disks.is_founding(node)
@@ -252,7 +312,7 @@ impl Names {
             let why = match sender.was_added {
                 true => {
                     "this node's log names another disk for that one, whose messages are not taken: if the group has readmitted it \
-                     with this disk, and it leads, have another node lead until this one has caught up (`members --lead`)"
+                     with this disk, and that stays so, have another node lead until this one has caught up (`members --lead`)"
                 }
                 false => {
                     "this node was in the group with another disk, which had made promises: its messages are not taken before the \
@@ -265,11 +325,13 @@ impl Names {
         is_current && !is_other
     }
 
-    /// Whether the first group takes a message of `node`. `was_added`: the group has taken it in, as the node says.
-    pub(super) fn takes_unnamed(&self, node: NodeId, was_added: bool) -> bool {
+    /// Whether the first group takes a message of `node`. `joined`: the group has taken it in and names it as of this entry, as the
+    /// node says; zero when it does not say by which.
+    pub(super) fn takes_unnamed(&self, node: NodeId, joined: Option<Index>) -> bool {
         let sender = Sender {
             removed: Lsn::ZERO,
-            was_added,
+            was_added: joined.is_some(),
+            named_at: joined.unwrap_or_default(),
         };
         self.is_current(node, sender)
     }
@@ -415,152 +477,4 @@ impl<M: Wire + Send + 'static> Inbound<Addressed<M>> for AddressedArrivals<M> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::{super::disks::DisksMet, *};
-    use consensus_core::{
-        Index,
-        contract::replicated_log::{Member, Membership},
-    };
-
-    const DISK: DiskId = DiskId(0x7000_0000_0000_0000_1234_5678_9abc_def0);
-    const OTHER: DiskId = DiskId(0x1111_0000_0000_0000_1234_5678_9abc_def0);
-    const THREE: NodeId = NodeId(3);
-    const GROUP: GroupId = GroupId(7);
-
-    /// All nodes have met node 3 with `DISK`, and it is connected with that.
-    fn disks() -> MemberDisks {
-        connected_with(DISK)
-    }
-
-    fn connected_with(disk: DiskId) -> MemberDisks {
-        let met = Arc::new(DisksMet::default());
-        met.follow(GROUP, [(THREE, DISK)].into(), |_| None);
-        MemberDisks {
-            group: GROUP,
-            connected: Box::new(move |node| Some(if node == THREE { disk } else { OTHER })),
-            met,
-        }
-    }
-
-    /// A founder whose log says that node 3 is `identity`.
-    fn knows(identity: DiskId) -> Names {
-        knows_and_meets(identity, disks())
-    }
-
-    fn knows_and_meets(identity: DiskId, disks: MemberDisks) -> Names {
-        let names = Names::new((NodeId(1), GROUP), (OTHER, Lsn(0)), true, disks);
-        names.follow(naming(identity));
-        names
-    }
-
-    /// The members of a log that says so.
-    fn naming(identity: DiskId) -> watch::Receiver<Option<Arc<Group>>> {
-        let voters = [(1, DiskId(0)), (3, identity)].map(|(node, disk)| Member {
-            node: NodeId(node),
-            disk,
-            context: Bytes::new(),
-        });
-        let members = Membership {
-            voters: voters.into(),
-            ..Membership::default()
-        };
-        let group = Group {
-            index: Index(9),
-            members,
-            is_settled: true,
-        };
-        watch::channel(Some(Arc::new(group))).1
-    }
-
-    fn successor(removed: u64) -> Names {
-        Names::new((THREE, GROUP), (DISK, Lsn(removed)), false, disks())
-    }
-
-    /// Whether the replica `at` node 3 takes what node 1 sends.
-    fn reaches(from: &Names, at: &Names) -> bool {
-        at.takes(NodeId(1), from.of(THREE), from.sender())
-    }
-
-    #[test]
-    fn a_successor_answers_no_node_that_lags_before_it_has_caught_up() {
-        let (second, has_missed_it) = (successor(812), knows(DiskId(0)));
-        assert!(!reaches(&has_missed_it, &second));
-        assert!(!reaches(&knows(DISK), &second), "it means the first");
-        assert!(!reaches(&knows(identity(DISK, Lsn(900))), &second));
-        assert!(reaches(&knows(second.identity), &second));
-        assert!(!reaches(&has_missed_it, &second), "its log is empty yet");
-        second.follow(naming(second.identity));
-        // It has caught up: those that lag may be answered, and have to be, if this one leads.
-        assert!(reaches(&has_missed_it, &second) && reaches(&knows(DISK), &second));
-        assert!(!reaches(&knows(identity(DISK, Lsn(900))), &second));
-        assert!(!reaches(&knows(OTHER), &second), "another disk's");
-    }
-
-    #[test]
-    fn a_late_message_of_a_removed_replica_is_not_its_successors() {
-        let second = successor(812);
-        let leader = knows(second.identity);
-        let takes = |names: &Names, removed| {
-            let sender = successor(removed).sender();
-            names.takes(THREE, Name::FOUNDER, sender)
-        };
-        assert!(!takes(&leader, 0) && takes(&leader, 812) && takes(&leader, 900));
-        assert!(takes(&knows(DiskId(0)), 812), "it may lead one that lags");
-    }
-
-    #[test]
-    fn a_founder_that_was_added_again_with_its_disk_is_the_same_replica() {
-        let founder = Names::new((THREE, GROUP), (DISK, Lsn(0)), true, disks());
-        assert!(reaches(&knows(DISK), &founder) && reaches(&knows(DiskId(0)), &founder));
-        assert!(!reaches(&knows(identity(DISK, Lsn(812))), &founder));
-        assert!(knows(DISK).takes(THREE, Name::FOUNDER, founder.sender()));
-    }
-
-    /// Another group has readmitted the node, so it is connected.
-    #[test]
-    fn an_empty_disk_is_taken_for_the_founder_once_the_group_has_readmitted_it() {
-        let empty = DiskId(0x2222_0000_0000_0000_1234_5678_9abc_def0);
-        let blank = |is_founder| {
-            let names = Names::new((THREE, GROUP), (empty, Lsn(0)), is_founder, disks());
-            names.sender()
-        };
-        let takes = |identity, sender| {
-            let names = knows_and_meets(identity, connected_with(empty));
-            names.takes(THREE, Name::FOUNDER, sender)
-        };
-        assert!(!takes(DiskId(0), blank(true)));
-        assert!(takes(empty, blank(true)), "its log may not say so yet");
-        assert!(takes(DiskId(0), blank(false)), "it may lead one that lags");
-        assert!(!takes(DISK, blank(true)), "it was readmitted before");
-    }
-
-    /// The log may lag behind the second time that the node was readmitted, or its first disk has come back.
-    #[test]
-    fn an_operator_is_told_of_an_added_replica_whose_disk_is_not_the_one_in_the_log() {
-        let names = knows_and_meets(DISK, connected_with(OTHER));
-        let added = Names::new((THREE, GROUP), (OTHER, Lsn(0)), false, disks());
-        assert!(!names.takes(THREE, Name::FOUNDER, added.sender()));
-        assert!(!names.is_news(THREE, OTHER), "it was not warned about");
-    }
-
-    /// Its messages name no replica.
-    #[test]
-    fn the_first_group_takes_an_empty_disk_for_the_founder_once_it_has_readmitted_it() {
-        let empty = DiskId(0x2222_0000_0000_0000_1234_5678_9abc_def0);
-        let takes = |identity, disk, was_added| {
-            knows_and_meets(identity, connected_with(disk)).takes_unnamed(THREE, was_added)
-        };
-        assert!(takes(DiskId(0), DISK, false));
-        assert!(!takes(DiskId(0), empty, false) && !takes(DISK, empty, false));
-        assert!(takes(empty, empty, false) && takes(DiskId(0), empty, true));
-        assert!(!takes(empty, DISK, false), "the old disk has come back");
-    }
-
-    #[test]
-    fn each_disk_that_a_node_has_lost_is_warned_about_once() {
-        let names = knows(DiskId(0));
-        let news = [DISK, DISK, OTHER, OTHER].map(|disk| names.is_news(THREE, disk));
-        assert_eq!(news, [true, false, true, false]);
-        assert!(names.is_news(NodeId(2), OTHER));
-    }
-}
+mod tests;

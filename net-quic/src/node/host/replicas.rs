@@ -22,7 +22,7 @@ use crate::{
     snapshots::{Asks, SessionLimit},
 };
 use consensus_core::{
-    Boot, Contract, GroupId, Lsn, Members, NodeId, StateMachine, Wire,
+    Boot, Contract, GroupId, Index, Lsn, Members, NodeId, StateMachine, Wire,
     runtime::{self, Inbox, Runnable, close_aside},
     service::{Service, replicated_log::Limits},
     storage::{Recovered, snapshots::SnapshotStore, wal},
@@ -314,7 +314,7 @@ impl Host {
             let arrivals = Offered {
                 inbox: inbox.clone(),
                 names: Arc::clone(&names),
-                has_joined: endpoint.joined_later().into(),
+                joined: endpoint.joined_later().into(),
             };
             let transport = endpoint.peers::<A::Message>(group, limit.admit(arrivals));
             Box::new(transport)
@@ -397,8 +397,8 @@ impl Inner {
 struct Offered<M> {
     inbox: Inbox<M>,
     names: Arc<Names>,
-    /// Whether the group has added a node, as that says.
-    has_joined: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// Whether the group has added a node, and as of which entry, as that says.
+    joined: Arc<dyn Fn(NodeId) -> Option<Index> + Send + Sync>,
 }
 
 impl<M> Clone for Offered<M> {
@@ -406,14 +406,14 @@ impl<M> Clone for Offered<M> {
         Self {
             inbox: self.inbox.clone(),
             names: Arc::clone(&self.names),
-            has_joined: Arc::clone(&self.has_joined),
+            joined: Arc::clone(&self.joined),
         }
     }
 }
 
 impl<M: Wire + Send + 'static> Inbound<M> for Offered<M> {
     async fn receive(&self, from: NodeId, message: M, bytes: usize) {
-        if self.names.takes_unnamed(from, (self.has_joined)(from)) {
+        if self.names.takes_unnamed(from, (self.joined)(from)) {
             self.inbox.offer(from, message, bytes);
         }
     }

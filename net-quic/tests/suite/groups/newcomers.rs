@@ -258,3 +258,71 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     drop(hosts);
     let _ = fs::remove_dir_all(&dir);
 }
+
+/// Gives node 4 an empty disk, and has all groups take it in as a voter.
+async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
+    let node = NodeId(4);
+    let _ = fs::remove_dir_all(hosts.data(4));
+    node::init(&hosts.data(4), CLUSTER, node).unwrap();
+    hosts.start_host(4).await;
+    for group in groups {
+        let settings = ReplicaSettings::joining(group, FOUNDERS);
+        hosts.try_start(4, settings).await.unwrap();
+        let disk = hosts.replicas[&(4, group.0)].disk();
+        let with = member(node, disk, hosts.addresses[&node]);
+        let operator = hosts.client(Role::Operator).group(group);
+        made(|left| operator.add_learner(with.clone(), left)).await;
+        made(|left| operator.promote(node, left)).await;
+    }
+}
+
+/// Its log names the disk before. It took nothing from the leader, and so never learned of the new one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_new_one() {
+    let mut hosts = Hosts::start("missed").await;
+    let (groups, four) = ([GroupId(0), GROUP], NodeId(4));
+    let names_its_disk = |hosts: &Hosts, group: GroupId| {
+        let members = hosts.replicas[&(1, group.0)].group();
+        let named = members.and_then(|members| Some(members.member(four)?.disk));
+        named == Some(hosts.replicas[&(4, group.0)].disk())
+    };
+    hosts.start_groups(groups.map(|group| group.0)).await;
+    add_fourth(&mut hosts, groups).await;
+    for group in groups {
+        until("node 1 knows the first disk", || {
+            names_its_disk(&hosts, group)
+        })
+        .await;
+        // On disk too: three of four decide, so it has to acknowledge this.
+        let third = hosts.replicas.remove(&(3, group.0)).unwrap();
+        third.shutdown().await.unwrap();
+        add(&mut session(&hosts.client(Role::Client), group.0).await, 1).await;
+        let settings = ReplicaSettings::new(group, FOUNDERS);
+        hosts.try_start(3, settings).await.unwrap();
+    }
+    hosts.stop(1).await;
+    let operator = hosts.client(Role::Operator);
+    for group in groups {
+        let operator = operator.group(group);
+        made(|left| operator.remove(four, left)).await;
+    }
+    hosts.stop(4).await;
+    let is_free = |address| UdpSocket::bind(address).is_ok();
+    until("the port is free", || is_free(hosts.addresses[&four])).await;
+    add_fourth(&mut hosts, groups).await;
+    for group in groups {
+        let operator = operator.group(group);
+        // A busy machine may elect another leader meanwhile.
+        let led =
+            async { while operator.transfer_leadership(Some(four), PATIENCE).await != Ok(four) {} };
+        tokio::time::timeout(PATIENCE, led).await.unwrap();
+    }
+
+    until("the port is free", || is_free(hosts.addresses[&NodeId(1)])).await;
+    hosts.start_host(1).await;
+    for group in groups {
+        let settings = ReplicaSettings::new(group, FOUNDERS);
+        hosts.try_start(1, settings).await.unwrap();
+        until("node 1 has caught up", || names_its_disk(&hosts, group)).await;
+    }
+}
