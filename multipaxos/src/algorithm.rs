@@ -217,7 +217,7 @@ impl Algorithm for MultiPaxos {
     }
 
     fn view(&self) -> Option<consensus_core::contract::replicated_log::LogView> {
-        Some(consensus_core::Protocol::status(self).view(|node| self.is_sending_to(node)))
+        Some(consensus_core::Protocol::status(self).view(self))
     }
 
     /// Up to the first slot in which nothing was accepted: what stands after it was never applied anywhere

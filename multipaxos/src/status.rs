@@ -59,14 +59,16 @@ pub struct Peer {
 }
 
 impl Status {
-    /// In the terms of the contract; `sends` returns whether a snapshot is on its way to a node.
-    pub(crate) fn view(&self, sends: impl Fn(NodeId) -> bool) -> LogView {
+    /// In the terms of the contract, with what `node` knows beyond its status.
+    pub(crate) fn view(&self, node: &MultiPaxos) -> LogView {
+        // Without elections there are no heartbeats to be answered.
+        let has_heartbeats = node.config.options.elections;
         let peer = |peer: &Peer| PeerView {
             node: peer.node,
             matched: peer.through,
             next: peer.next,
-            snapshot: sends(peer.node),
-            active: None,
+            snapshot: node.is_sending_to(peer.node),
+            active: has_heartbeats.then(|| node.hears(peer.node)),
         };
         LogView {
             role: match self.role {

@@ -216,3 +216,18 @@ fn an_acceptor_that_fell_behind_what_is_trimmed_takes_part_again() {
     cluster.run(SECOND / 20);
     assert_eq!(cluster.status(leader).chosen, Index(5));
 }
+
+/// A preferred node that did not answer was offered leadership again and again.
+#[test]
+fn a_leader_shows_which_nodes_it_hears() {
+    let (mut cluster, leader) = settled(3);
+    let other = leader % 3 + 1;
+    let mut is_heard_after = |change: &dyn Fn(&mut Cluster)| {
+        change(&mut cluster);
+        cluster.run(SECOND);
+        cluster.view(leader, other).and_then(|peer| peer.active)
+    };
+    assert_eq!(is_heard_after(&|_| {}), Some(true));
+    assert_eq!(is_heard_after(&|it| it.cut(leader, other)), Some(false));
+    assert_eq!(is_heard_after(&Cluster::heal), Some(true));
+}

@@ -2,7 +2,7 @@
 
 use consensus_core::{
     Algorithm, Boot, DiskId, Index, Input, Lsn, Members, NodeId, Outlet, Protocol, Stepper, Time,
-    contract::replicated_log::{Event, Member, Membership, Request},
+    contract::replicated_log::{Event, Member, Membership, PeerView, Request},
     log::{Commands, EntryKind, Run},
 };
 use multipaxos::{Message, MultiPaxos, Options, Record, Role, Status, Timer};
@@ -277,6 +277,12 @@ impl Cluster {
     /// A node's status.
     pub(crate) fn status(&self, node: u16) -> Status {
         self.nodes[&NodeId(node)].protocol.status()
+    }
+
+    /// What a leader shows of another node.
+    pub(crate) fn view(&self, leader: u16, of: u16) -> Option<PeerView> {
+        let view = self.nodes[&NodeId(leader)].protocol.view()?;
+        view.peers.into_iter().find(|peer| peer.node == NodeId(of))
     }
 
     /// What a node's operator has to mend.
