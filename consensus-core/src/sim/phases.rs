@@ -80,9 +80,6 @@ pub(crate) struct Phases<A: Algorithm> {
     pub(crate) faults: Faults,
     /// Works in the safety phase.
     pub(super) operator: Option<Operator>,
-    /// A leader whose disk is full hands leadership over when it is called, which a real node does after a while. One that rests writes
-    /// nothing, and would lead for ever.
-    pub(super) full_disks_hand_over: bool,
     workload: Box<dyn Workload>,
     clients: Vec<Client>,
     behaviour: Clients,
@@ -121,7 +118,6 @@ impl<A: Algorithm> Phases<A> {
             world,
             faults,
             operator: None,
-            full_disks_hand_over: false,
             workload,
             clients: (0..behaviour.count)
                 .map(|_| Client {

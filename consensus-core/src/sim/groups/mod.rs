@@ -85,9 +85,7 @@ pub fn run_groups<A: Algorithm>(
         // Some groups have time to rest between their operations, while others keep the disk busy.
         clients.think <<= chance.below(4);
         let calm = Faults::draw(seed, &[], 0);
-        let mut phases = Phases::new(world, calm, workload, clients, needed);
-        phases.full_disks_hand_over = true;
-        all.push(phases);
+        all.push(Phases::new(world, calm, workload, clients, needed));
     }
     let mut hosts = Hosts::new(all, faults, chance);
     let whole = || hosts.whole(seed, settings, &mut outcome);

@@ -116,7 +116,8 @@ impl<A: Algorithm> Phases<A> {
                 overtaken_by: None,
             });
         }
-        if self.full_disks_hand_over && self.world.nodes[place].disk.full {
+        // A real node does so after a while. A leader that rests writes nothing, and would lead for ever.
+        if self.world.may_rest() && self.world.nodes[place].disk.full {
             let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
             self.world.manage(place, id, Manage::Transfer(None))?;
         }

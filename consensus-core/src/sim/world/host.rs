@@ -69,6 +69,11 @@ impl<A: Algorithm> World<A> {
         self.push(self.now, Due::Signs);
     }
 
+    /// Whether its nodes may rest: on [hosts](Self::host) of their own, or on those of another group.
+    pub(crate) const fn may_rest(&self) -> bool {
+        self.host.is_some() || self.rest_after.is_some()
+    }
+
     /// What the hosts have just reported, for the other groups on them: to which place, and which node.
     pub(crate) fn take_reported(&mut self) -> Vec<(usize, NodeId)> {
         let reported = self.host.as_mut().map(|host| &mut host.reported);
