@@ -31,7 +31,7 @@ pub(crate) struct Load {
     pub(crate) clients: u32,
     /// Puts a second of all clients together; zero: as many as they can.
     pub(crate) rate: f64,
-    /// The members' processes, whose processor time is counted.
+    /// The members' processes, whose processor time and memory are counted.
     pub(crate) members: Vec<u32>,
 }
 
@@ -102,7 +102,7 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> j
                 false => cpu.as_secs_f64() * 1e6 / ended,
             },
         },
-        rss_bytes_max: 0,
+        rss_bytes_max: resident_bytes_max(&load.members).unwrap_or(0),
         timeline: measured.timeline,
         faults: Vec::new(),
         check: None,
@@ -123,6 +123,16 @@ fn processor_time(members: &[u32]) -> Duration {
     };
     let ticks: u64 = members.iter().map(ticks).sum();
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+}
+
+/// The peak resident memory of the member that took most, as of our nodes. It includes the pages of its database, which etcd maps.
+fn resident_bytes_max(members: &[u32]) -> Option<u64> {
+    members.iter().try_fold(0, |most: u64, process| {
+        let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+        let kib: u64 = peak.split_whitespace().next()?.parse().ok()?;
+        Some(most.max(kib << 10))
+    })
 }
 
 /// What all clients share.

@@ -11,7 +11,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use std::{path::Path, process::Command};
 
 /// What an operation costs with few clients and with many, at a usual rate, and with large values.
-const LOADS: [Load; 7] = [
+const LOADS: [Load; 8] = [
     Load::closed(1),
     Load::closed(16),
     Load::closed(128),
@@ -27,6 +27,10 @@ const LOADS: [Load; 7] = [
     Load {
         bytes: 64 << 10,
         ..Load::closed(64)
+    },
+    Load {
+        bytes: 1 << 20,
+        ..Load::closed(8)
     },
 ];
 const OURS: [&str; 2] = ["multipaxos", "raft"];
@@ -80,6 +84,8 @@ struct Figures {
     p99_us: f64,
     /// Processor time of all three nodes, per operation; `NaN` when a node did not tell it.
     cpu_us: f64,
+    /// Peak resident memory of the node that took most; `NaN` when a node did not tell it.
+    rss_mib: f64,
 }
 
 impl Figures {
@@ -95,6 +101,7 @@ impl Figures {
             p50_us: of(|turn| turn.p50_us),
             p99_us: of(|turn| turn.p99_us),
             cpu_us: of(|turn| turn.cpu_us),
+            rss_mib: of(|turn| turn.rss_mib),
         }
     }
 
@@ -105,11 +112,12 @@ impl Figures {
             false => format!("{number:.decimals$}"),
         };
         let own = format!(
-            "{:.0} /s, p50 {:.0} µs, p99 {:.0} µs, CPU {} µs",
+            "{:.0} /s, p50 {:.0} µs, p99 {:.0} µs\nCPU {} µs, RSS {} MiB",
             self.ops,
             self.p50_us,
             self.p99_us,
-            shown(self.cpu_us, 0)
+            shown(self.cpu_us, 0),
+            shown(self.rss_mib, 0)
         );
         match peer {
             None => own,
@@ -133,33 +141,35 @@ fn of_turns(turns: Vec<Cell>) -> Cell {
 }
 
 /// All systems under one load, etcd first.
-type Column = (Load, Vec<Cell>);
+type Row = (Load, Vec<Cell>);
 
-/// Prints the table, writes a report into `folder`, and returns the exit status. `program` is the load of etcd.
+/// Prints the table, writes a report into `folder`, and returns the exit status. `program` is the load of etcd. After an interruption
+/// or an error, the table has the loads before that, and the report all turns before that.
 ///
 /// # Errors
-/// When etcd does not start or serve. The table has the loads before that, and the report all runs before that.
+/// When etcd does not start or serve.
 pub(super) fn show(
     catalogue: Catalogue,
     program: &Path,
     folder: Option<&Path>,
 ) -> anyhow::Result<u8> {
-    interrupt::run(async {
-        let names = names()?;
-        // When the runs have ended the tree may be at another commit.
-        let environment = cluster::environment(BUSY);
-        let (mut columns, mut runs) = (Vec::new(), Vec::new());
-        let ended = measure(catalogue, program, &names[0], &mut columns, &mut runs).await;
-        if !columns.is_empty() {
-            let profile = environment.build().1.unwrap_or("unknown");
-            crate::output::show!("{}", table(&names, &columns, profile));
-        }
-        if let Some(folder) = folder.filter(|_| !runs.is_empty()) {
-            report(environment, runs).write(folder)?;
-            crate::output::eshowln!("report: {}", folder.join("report.html").display());
-        }
-        ended.map(|()| DONE)
-    })
+    let names = names()?;
+    // When the runs have ended the tree may be at another commit.
+    let environment = cluster::environment(BUSY);
+    let (mut rows, mut runs) = (Vec::new(), Vec::new());
+    let ended = interrupt::run(async {
+        measure(catalogue, program, &names[0], &mut rows, &mut runs).await?;
+        Ok(DONE)
+    });
+    if !rows.is_empty() {
+        let profile = environment.build().1.unwrap_or("unknown");
+        crate::output::show!("{}", table(&names, &rows, profile));
+    }
+    if let Some(folder) = folder.filter(|_| !runs.is_empty()) {
+        report(environment, runs).write(folder)?;
+        crate::output::eshowln!("report: {}", folder.join("report.html").display());
+    }
+    ended
 }
 
 fn report(environment: Environment, runs: Vec<Run>) -> Report {
@@ -178,12 +188,12 @@ fn names() -> anyhow::Result<Vec<String>> {
     Ok(std::iter::once(theirs).chain(ours).collect())
 }
 
-/// Adds each run, and a column for each load, as soon as it is measured. `name` is that of etcd.
+/// Adds each run, and a row for each load, as soon as it is measured. `name` is that of etcd.
 async fn measure(
     catalogue: Catalogue,
     program: &Path,
     name: &str,
-    columns: &mut Vec<Column>,
+    rows: &mut Vec<Row>,
     runs: &mut Vec<Run>,
 ) -> anyhow::Result<()> {
     for load in LOADS {
@@ -198,29 +208,31 @@ async fn measure(
                 runs.push(run);
             }
         }
-        columns.push((load, turns.into_iter().map(of_turns).collect()));
+        rows.push((load, turns.into_iter().map(of_turns).collect()));
     }
     Ok(())
 }
 
 /// The table, then why cells are invalid, and with which Cargo profile our nodes and their clients were built.
-fn table(names: &[String], columns: &[Column], profile: &str) -> String {
+fn table(names: &[String], rows: &[Row], profile: &str) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     let title = "real nodes; three, fsync, one machine".to_owned();
-    let loads = columns.iter().map(|(load, _)| load.title());
-    table.set_header(std::iter::once(title).chain(loads));
+    table.set_header(std::iter::once(&title).chain(names));
     let mut notes = String::new();
-    for (row, name) in names.iter().enumerate() {
-        let cells = columns.iter().map(|(load, cells)| match &cells[row] {
-            Ok(figures) => figures.cell(cells[0].as_ref().ok().filter(|_| row > 0)),
-            Err(why) => {
-                notes.push_str(&format!("invalid: {name}, {}: {why}\n", load.title()));
-                "invalid".to_owned()
-            }
-        });
-        let cells: Vec<_> = std::iter::once(name.clone()).chain(cells).collect();
-        table.add_row(cells);
+    for (load, cells) in rows {
+        let peer = cells[0].as_ref().ok();
+        let mut row = vec![load.title()];
+        for (column, (name, cell)) in names.iter().zip(cells).enumerate() {
+            row.push(match cell {
+                Ok(figures) => figures.cell(peer.filter(|_| column > 0)),
+                Err(why) => {
+                    notes.push_str(&format!("invalid: {name}, {}: {why}\n", load.title()));
+                    "invalid".to_owned()
+                }
+            });
+        }
+        table.add_row(row);
     }
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
@@ -297,6 +309,10 @@ fn figures(run: &Run) -> Cell {
             true => run.per_operation.cpu_us,
             false => f64::NAN,
         },
+        rss_mib: match run.rss_bytes_max {
+            0 => f64::NAN,
+            bytes => bytes as f64 / f64::from(1 << 20),
+        },
     })
 }
 
@@ -349,26 +365,28 @@ mod tests {
             p50_us,
             p99_us: 3.0 * p50_us,
             cpu_us: 2.0 * p50_us,
+            rss_mib: 80.0,
         };
         let ours = Figures::median(&[turn(900.0, 50.0), turn(1_000.0, 40.0), turn(10.0, 90.0)]);
         let theirs = turn(300.0, 100.0);
         assert_eq!(
             ours.cell(Some(&theirs)),
-            "900 /s, p50 50 µs, p99 150 µs, CPU 100 µs\n\
+            "900 /s, p50 50 µs, p99 150 µs\nCPU 100 µs, RSS 80 MiB\n\
              3.00 times the rate, 0.50 of its p50, 0.50 of its CPU"
         );
     }
 
     #[test]
-    fn processor_time_that_a_node_did_not_tell_is_unknown_and_not_zero() {
+    fn costs_that_a_node_did_not_tell_are_unknown_and_not_zero() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
         let known = figures(&report.runs[0]).expect("it is valid");
         report.runs[0].per_operation = PerOperation::default();
+        report.runs[0].rss_bytes_max = 0;
         let unknown = figures(&report.runs[0]).expect("it is valid");
         for figures in [unknown, Figures::median(&[known, unknown, known])] {
             let cell = figures.cell(Some(&known));
-            assert!(cell.contains("CPU – µs"), "{cell}");
+            assert!(cell.contains("CPU – µs, RSS – MiB"), "{cell}");
             assert!(cell.ends_with(", – of its CPU"), "{cell}");
         }
     }
@@ -384,18 +402,18 @@ mod tests {
         starved.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
         let turns = |last: &Run| of_turns([&good, &good, last].map(figures).to_vec());
         let names = ["etcd", "multipaxos", "raft"].map(str::to_owned);
-        let columns = [1, 4].map(|load| {
+        let rows = [1, 4].map(|load| {
             let multipaxos = turns(if load == 4 { &starved } else { &good });
             (LOADS[load], vec![turns(&good), multipaxos, turns(&good)])
         });
-        let text = table(&names, &columns, MEASURE);
+        let text = table(&names, &rows, MEASURE);
         assert_eq!(text.matches("10000 /s, p50 5003 µs").count(), 5, "{text}");
         let why =
             "invalid: multipaxos, 64 clients, 1000 /s, 256 B: starved: free clients sent late\n";
         assert!(text.contains(why), "{text}");
         // A peer without figures is nothing to compare with.
-        let columns = [(LOADS[0], vec![turns(&starved), turns(&good), turns(&good)])];
-        let text = table(&names, &columns, MEASURE);
+        let rows = [(LOADS[0], vec![turns(&starved), turns(&good), turns(&good)])];
+        let text = table(&names, &rows, MEASURE);
         assert!(
             text.contains("10000 /s") && !text.contains("times the rate"),
             "{text}"
