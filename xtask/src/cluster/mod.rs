@@ -40,7 +40,7 @@ use bench::{
         table,
     },
 };
-pub(crate) use out::{command_line, make, parent, root, target};
+pub(crate) use out::{command_line, make, parent, root, target, tree_in_use};
 
 use hosts::{Hosts, OpenShells};
 use link::Links;

@@ -32,14 +32,24 @@ const TARGET: &str = "CARGO_TARGET_DIR";
 
 /// The folder of everything that is built, measured or drawn.
 pub(crate) fn target() -> PathBuf {
-    let here = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-    let tree = root();
-    let tree = tree.canonicalize().unwrap_or(tree);
+    let (here, tree) = here_and_tree();
     target_in(&here, &tree, env::var_os(TARGET))
 }
 
-/// The folder that is `named`. Without one it is in the source tree when the tool is used there, otherwise in the current
-/// folder: an installed tool must not write into the source from which it was built.
+/// The source tree, if the tool is used there. An installed tool must not write into the source from which it was built.
+pub(crate) fn tree_in_use() -> Option<PathBuf> {
+    let (here, tree) = here_and_tree();
+    source().and(here.starts_with(&tree).then_some(tree))
+}
+
+fn here_and_tree() -> (PathBuf, PathBuf) {
+    let here = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+    let tree = root();
+    (here, tree.canonicalize().unwrap_or(tree))
+}
+
+/// The folder that is `named`. Without one it is in the source tree when the tool is [used there](tree_in_use), otherwise in
+/// the current folder.
 fn target_in(here: &Path, tree: &Path, named: Option<OsString>) -> PathBuf {
     match named.filter(|folder| !folder.is_empty()) {
         Some(folder) => here.join(folder),

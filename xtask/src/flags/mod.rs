@@ -154,7 +154,7 @@ pub(crate) struct ScenarioFlags {
 /// Measures published results again, and prints the papers' figures beside ours.
 ///
 /// Everything is counted in virtual time with fixed seeds, so the page is the same on every machine. It goes
-/// to standard output and into docs/reproduce.md.
+/// to standard output and, when run in the source tree, into docs/reproduce.md.
 ///
 /// Exit status: 0; 1 when a row fails; 2 when something cannot be measured or written.
 #[derive(Args, Clone, Debug)]

@@ -9,7 +9,7 @@ mod measure;
 mod table;
 
 use crate::{
-    cluster::root,
+    cluster::tree_in_use,
     exit_status::{DONE, FAILED, refusal, refused},
     flags::ReproduceFlags,
 };
@@ -83,8 +83,8 @@ pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
     }
     let (page, failed) = page(&flags.only)?;
     crate::output::show!("{page}");
-    if flags.only.is_empty() {
-        let file = root().join(PAGE);
+    if let Some(tree) = tree_in_use().filter(|_| flags.only.is_empty()) {
+        let file = tree.join(PAGE);
         bench::report::write(&file, &page).map_err(refused)?;
         crate::output::eshowln!("wrote {}", file.display());
     }
@@ -197,7 +197,8 @@ mod tests {
     fn the_page_in_docs_is_what_is_measured_and_no_row_fails() {
         let (page, failed) = page("").expect("everything is measured");
         assert_eq!(failed, Vec::<String>::new());
-        let shown = std::fs::read_to_string(root().join(PAGE)).expect("it is there");
+        let shown =
+            std::fs::read_to_string(crate::cluster::root().join(PAGE)).expect("it is there");
         assert!(
             page == shown,
             "{PAGE} is old; `cargo xtask reproduce` writes it anew"
