@@ -1,19 +1,20 @@
 //! State machines of applications in the simulator: right ones pass, and bugs planted in others are found.
 #![allow(clippy::unwrap_used)]
 
+mod on_disk;
+
 use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine,
     runtime::Shared,
-    sim::{Chance, MachineTest, Settings, may_crash, run_machine},
+    sim::{Chance, MachineTest, Settings, run_machine},
 };
 use raft::Raft;
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     collections::BTreeMap,
     ops::Bound::{Excluded, Unbounded},
     panic::{AssertUnwindSafe, catch_unwind},
-    rc::Rc,
     sync::{Arc, Mutex},
     time::Duration,
     vec,
@@ -393,219 +394,4 @@ fn a_panic_names_the_command_that_caused_it() {
     let violation = test.run::<Raft>(1).violation.unwrap();
     assert_eq!(violation.property, "panic");
     assert!(violation.detail.contains(r"`no = \xff`"), "{violation}");
-}
-
-/// What is on a node's disk: the state, how far it is, and the newest results.
-#[derive(Clone, Default)]
-struct Saved {
-    store: Store,
-    applied: Index,
-    results: BTreeMap<Index, Bytes>,
-}
-
-type Disks = Rc<RefCell<BTreeMap<NodeId, Saved>>>;
-
-/// A store whose transactions are durable three commands at a time: a crash before that takes them back.
-struct OnDisk {
-    node: NodeId,
-    disks: Disks,
-    open: Saved,
-    bug: Option<DiskBug>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum DiskBug {
-    /// The state is stored, and how far it is one transaction later.
-    IndexApart,
-    /// The state is stored, and at once how far it is, in two transactions.
-    IndexAfterwards,
-    /// The result of an entry is that of the entry before.
-    OlderResult,
-    /// A restored state lacks the last word.
-    RestoreDropsAWord,
-    /// Queries do not see the transaction that is open.
-    StaleRead,
-}
-
-impl OnDisk {
-    fn test(bug: Option<DiskBug>) -> MachineTest<Self> {
-        let disks = move || {
-            let disks = Disks::default();
-            move |node| Self {
-                node,
-                open: disks.borrow().get(&node).cloned().unwrap_or_default(),
-                disks: Rc::clone(&disks),
-                bug,
-            }
-        };
-        MachineTest::on_disk(disks, command).shown_by(|on_disk| format!("{:?}", on_disk.open.store))
-    }
-
-    fn store(&self) {
-        let is_apart = matches!(
-            self.bug,
-            Some(DiskBug::IndexApart | DiskBug::IndexAfterwards)
-        );
-        self.write(|saved| {
-            let before = saved.applied;
-            saved.clone_from(&self.open);
-            if is_apart {
-                saved.applied = before;
-            }
-        });
-        // The seeds of the other bugs are few: they stay as they are.
-        if matches!(self.bug, None | Some(DiskBug::IndexAfterwards)) {
-            may_crash();
-        }
-        if self.bug == Some(DiskBug::IndexAfterwards) {
-            self.write(|saved| saved.applied = self.open.applied);
-        }
-    }
-
-    /// One transaction.
-    fn write(&self, change: impl FnOnce(&mut Saved)) {
-        change(self.disks.borrow_mut().entry(self.node).or_default());
-    }
-}
-
-impl StateMachine for OnDisk {
-    fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        assert!(index > self.open.applied, "entry {index} is applied again");
-        let result = self.open.store.apply(index, command);
-        self.open.applied = index;
-        self.open.results.insert(index, result.clone());
-        if self.open.results.len() > 3 {
-            self.open.results.pop_first();
-        }
-        if self.open.store.writes.is_multiple_of(3) {
-            self.store();
-        }
-        result
-    }
-
-    fn applied(&self) -> Index {
-        self.open.applied
-    }
-
-    fn applied_result(&self, index: Index) -> Option<Bytes> {
-        let index = match self.bug {
-            Some(DiskBug::OlderResult) => index.previous(),
-            _ => index,
-        };
-        self.open.results.get(&index).cloned()
-    }
-
-    fn is_read(&self, body: &[u8]) -> bool {
-        self.open.store.is_read(body)
-    }
-
-    fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        if self.bug == Some(DiskBug::StaleRead) {
-            let disks = self.disks.borrow();
-            let saved = disks.get(&self.node).cloned().unwrap_or_default();
-            return saved.store.read(applied, query);
-        }
-        self.open.store.read(applied, query)
-    }
-
-    type Snapshot = vec::IntoIter<Bytes>;
-
-    fn snapshot(&self) -> Self::Snapshot {
-        let mut chunks = vec![self.open.applied.0.to_string().into()];
-        chunks.extend(self.open.store.snapshot());
-        chunks.into_iter()
-    }
-
-    fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
-        let applied = chunks.next().ok_or("it does not say how far it is")?;
-        let applied = str::from_utf8(&applied)
-            .ok()
-            .and_then(|text| text.parse().ok());
-        self.open.store.restore(chunks)?;
-        if self.bug == Some(DiskBug::RestoreDropsAWord) {
-            self.open.store.words.pop_last();
-        }
-        self.open.applied = Index(applied.ok_or("no index")?);
-        self.open.results.clear();
-        self.store();
-        Ok(())
-    }
-}
-
-#[test]
-fn a_state_on_disk_has_each_command_applied_once() {
-    let sum = OnDisk::test(None).hold::<Raft>(0..500);
-    println!(
-        "{} events, {:?}, {:?}",
-        sum.events, sum.snapshots, sum.checks
-    );
-    assert!(sum.checks["replicas have the same state"] > 50_000);
-    assert!(sum.checks[CRASH] > 10);
-}
-
-const CRASH: &str = "a state and its index survive a crash within `apply`";
-
-/// As when the call of `may_crash` is left out of the library that an integration test uses.
-#[test]
-fn a_state_on_disk_that_no_crash_has_cut_short_is_not_checked_for_it() {
-    let outcome = MachineTest::on_disk(|| |_| Store::default(), command).run::<Raft>(1);
-    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
-    assert_eq!(outcome.checks[CRASH], 0);
-}
-
-#[test]
-fn a_state_on_disk_is_restored_from_each_snapshot_where_that_is_asked_for() {
-    let sum = OnDisk::test(None).with_copies().hold::<Raft>(0..100);
-    assert!(sum.checks["snapshots restore the state"] > 100);
-}
-
-/// No node need be sent a snapshot for it.
-#[test]
-fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
-    let test = OnDisk::test(Some(DiskBug::RestoreDropsAWord)).with_copies();
-    let found = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
-    assert_eq!(
-        violation.property, "snapshots restore the state",
-        "{violation}"
-    );
-}
-
-#[test]
-fn answers_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
-    let test = OnDisk::test(Some(DiskBug::StaleRead)).with_copies();
-    let found = (0..100).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 100 seeds");
-    println!("{violation}");
-    assert!(violation.detail.contains("the query `"), "{violation}");
-}
-
-/// The transaction has to hold the state and how far it is: with one of them a restart applies commands again.
-#[test]
-fn a_state_stored_apart_from_its_index_is_found_within_five_seeds() {
-    let test = OnDisk::test(Some(DiskBug::IndexApart));
-    let found = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
-    println!("{violation}");
-    assert!(violation.property.contains("state"), "{violation}");
-}
-
-/// Crashes between two commands never show it.
-#[test]
-fn an_index_stored_just_after_the_state_is_found_within_twenty_seeds() {
-    let test = OnDisk::test(Some(DiskBug::IndexAfterwards));
-    let found = (0..20).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 20 seeds");
-    println!("{violation}");
-    assert!(violation.property.contains("state"), "{violation}");
-}
-
-/// A client that repeats its call after a crash would be given the answer to another one.
-#[test]
-fn a_wrong_result_after_a_restart_is_found_within_five_seeds() {
-    let test = OnDisk::test(Some(DiskBug::OlderResult));
-    let found = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
-    println!("{violation}");
-    assert!(violation.detail.contains("`applied_result`"), "{violation}");
 }

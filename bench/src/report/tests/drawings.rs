@@ -1,0 +1,219 @@
+//! The drawings of a report.
+
+use super::*;
+
+/// The points of each line of one hue, in one of the page's drawings.
+fn lines<'a>(page: &'a str, drawing: usize, hue: &str) -> Vec<Vec<&'a str>> {
+    let drawing = page.split("<svg").nth(drawing).expect("it is there");
+    let drawing = drawing.split("</svg>").next().expect("it ends");
+    let stroke = format!("stroke=\"{hue}\"");
+    let lines = drawing.split("<polyline").skip(1);
+    let lines = lines.filter(|line| line.contains(&stroke));
+    let points = lines.filter_map(|line| line.split("points=\"").nth(1)?.split('"').next());
+    points
+        .map(|points| points.split_whitespace().collect())
+        .collect()
+}
+
+/// The places of the lines of one hue, in one of the page's drawings.
+fn heights(page: &str, drawing: usize, hue: &str) -> Vec<i32> {
+    let points = lines(page, drawing, hue).into_iter().flatten();
+    let heights = points.filter_map(|point| point.split_once(',')?.1.parse().ok());
+    heights.collect()
+}
+
+#[test]
+fn an_outage_is_seen_beside_fast_baselines() {
+    let mut report = sample();
+    let second = |second, operations| json::TimelinePoint {
+        second,
+        operations,
+        ..report.runs[0].timeline[0]
+    };
+    let run = |algorithm: &str, timeline| Run {
+        algorithm: algorithm.into(),
+        histogram: histogram(),
+        timeline,
+        ..report.runs[0].clone()
+    };
+    let raft = run("raft", vec![second(0, 800), second(1, 0), second(2, 800)]);
+    let echo = run("echo", vec![second(0, 100_000), second(1, 100_000)]);
+    let span = |report: &Report| {
+        let heights = heights(&html::page(report), 3, "#3377CC");
+        let highest = heights.iter().max().expect("it is drawn");
+        highest - heights.iter().min().expect("it is drawn")
+    };
+    report.runs = vec![raft, echo.clone()];
+    assert!(span(&report) > 360 / 2, "{}", span(&report));
+    // Baselines alone are drawn.
+    report.runs = vec![echo];
+    assert_eq!(span(&report), 0);
+}
+
+/// As of `cluster --duration 1`.
+#[test]
+fn a_run_of_one_second_is_a_dot_in_the_timeline() {
+    let run = sample().runs.remove(0);
+    let dots = |run: &Run| {
+        let drawn = chart::throughput(&[(chart::Style::default(), run)]).expect("it has a second");
+        drawn.matches("<circle").count()
+    };
+    assert_eq!((run.timeline.len(), dots(&run)), (1, 1));
+    let mut longer = run.clone();
+    longer.timeline.push(json::TimelinePoint {
+        second: 1,
+        ..run.timeline[0]
+    });
+    assert_eq!(dots(&longer), 0, "a line is enough");
+}
+
+/// As `cluster --clients 1,8,64` measures them.
+#[test]
+fn loads_with_different_numbers_of_clients_are_one_curve() {
+    let mut report = report();
+    let run = report.runs[0].clone();
+    let loads = [(1, 1_000.0), (8, 6_000.0), (64, 10_000.0)];
+    let loads = loads.map(|(clients, throughput_ops)| Run {
+        clients,
+        throughput_ops,
+        ..run.clone()
+    });
+    report.runs = loads.into();
+    // Lines with two points reach up to the 99th percentile.
+    let curves = |report: &Report| {
+        let page = html::page(report);
+        let lines = lines(&page, 1, "#3377CC").into_iter();
+        lines.filter(|points| points.len() == 3).count()
+    };
+    assert_eq!(curves(&report), 1);
+    // As `peers` measures them too.
+    report.runs[2].payload = 65_536;
+    assert_eq!(curves(&report), 0, "other values are another curve");
+}
+
+/// Checks that every tag is closed, in the right order.
+fn assert_is_xml(text: &str) {
+    let mut open = Vec::new();
+    for part in text.split('<').skip(1) {
+        let tag = part.split('>').next().unwrap();
+        match tag.strip_prefix('/') {
+            Some(name) => assert_eq!(open.pop(), Some(name), "{text}"),
+            None if tag.ends_with('/') => {}
+            None => open.push(tag.split_whitespace().next().unwrap()),
+        }
+    }
+    assert!(open.is_empty(), "{open:?}");
+}
+
+#[test]
+fn drawings_are_files_that_need_no_page() {
+    let dir = std::env::temp_dir().join(format!("bench-drawings-{}", std::process::id()));
+    let mut report = report();
+    report.runs.truncate(1);
+    let mut other = report.runs[0].clone();
+    other.link = Some("<delay> & more".into());
+    report.runs.push(other);
+    report.write(&dir).unwrap();
+    let written = report.write_drawings(&dir).unwrap();
+    let names: Vec<_> = written
+        .iter()
+        .map(|path| path.strip_prefix(&dir).unwrap().to_str().unwrap())
+        .collect();
+    assert_eq!(
+        names,
+        [
+            "report-load.svg",
+            "report-percentiles.svg",
+            "report-timeline.svg"
+        ]
+    );
+    let texts: Vec<_> = written
+        .iter()
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect();
+    // Those of another measurement would be taken for its own.
+    report.write(&dir).unwrap();
+    assert!(!written.iter().any(|path| path.exists()));
+    fs::remove_dir_all(&dir).unwrap();
+    for text in texts {
+        assert_is_xml(&text);
+        assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));
+        assert!(!text.contains("var("));
+        // The key, which differs between the two.
+        assert!(
+            text.contains(">raft, 3 × fsync, 64 clients closed"),
+            "{text}"
+        );
+        assert!(text.contains("&lt;delay&gt; &amp; more</text>"), "{text}");
+    }
+}
+
+#[test]
+fn response_times_have_labels_in_every_range() {
+    for (fast, slow, labels) in [
+        (200.0, 500.0, "100 µs,200 µs,500 µs,1.00 ms"),
+        (
+            1_960.0,
+            13_020.0,
+            "1.00 ms,2.00 ms,5.00 ms,10.00 ms,20.00 ms",
+        ),
+        (1.0, 1.0, "1 µs,2 µs"),
+        (
+            90.0,
+            3e6,
+            "10 µs,100 µs,1.00 ms,10.00 ms,100.00 ms,1.00 s,10.00 s",
+        ),
+    ] {
+        let points = vec![(1_000.0, fast, slow)];
+        let drawn = chart::load(&[(chart::Style::default(), points)]).expect("it has a point");
+        let texts = drawn
+            .split("</text>")
+            .filter_map(|text| text.rsplit('>').next());
+        let times: Vec<_> = texts
+            .map(str::trim)
+            .filter(|text| text.ends_with('s') && !text.ends_with("/s"))
+            .collect();
+        assert_eq!(times.join(","), labels);
+    }
+}
+
+#[test]
+fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
+    let mut report = report();
+    let run = report.runs[0].clone();
+    let names = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
+    let shares = [None, Some(100), Some(90), Some(70), Some(50)];
+    let loads = names
+        .iter()
+        .flat_map(|name| shares.map(|share| (*name, share)));
+    let baselines = ["echo", "unreplicated", "unreplicated-sync"].map(|name| (name, None));
+    report.runs = loads
+        .chain(baselines)
+        .map(|(algorithm, share)| Run {
+            algorithm: algorithm.into(),
+            share,
+            rate: share.map(|share| 100.0 * f64::from(share)),
+            mode: share.map_or(json::Loop::Closed, |_| json::Loop::Open),
+            ..run.clone()
+        })
+        .collect();
+    let page = html::page(&report);
+    let (_, key) = page.split_once("class=\"key\"").expect("there is a key");
+    let (key, _) = key.split_once("</p>").expect("it ends");
+    let entries: Vec<(&str, &str)> = key
+        .split("background: ")
+        .skip(1)
+        .filter_map(|entry| {
+            let (style, rest) = entry.split_once("\"></i>")?;
+            Some((style, rest.split(',').next()?))
+        })
+        .collect();
+    assert_eq!(entries.len(), 2 * names.len(), "{entries:?}");
+    for (at, (style, name)) in entries.iter().enumerate() {
+        for (other, its_name) in &entries[..at] {
+            assert_ne!(style, other, "{name}, {its_name}");
+            let hue = |style: &str| Some(style.split("rgb(").nth(1)?.split(')').next()?.to_owned());
+            assert_eq!(name == its_name, hue(style) == hue(other), "{entries:?}");
+        }
+    }
+}

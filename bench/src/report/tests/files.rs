@@ -1,0 +1,160 @@
+//! The files of a report's folder.
+
+use super::*;
+
+#[test]
+fn a_folder_is_written_and_read_back() {
+    let dir = std::env::temp_dir().join(format!("bench-report-{}", std::process::id()));
+    let report = report();
+    report.write(&dir).unwrap();
+    assert_eq!(Report::read(&dir).unwrap(), report);
+    let csv = fs::read_to_string(dir.join("runs/000-raft-0.timeline.csv")).unwrap();
+    assert_eq!(csv.lines().nth(1), Some("0,10000,5003,20015,31007"));
+    fs::remove_file(dir.join("report.html")).unwrap();
+    for given in [&dir, &dir.join("report.json")] {
+        Report::rebuild(given).unwrap();
+        fs::remove_file(Report::page(given)).unwrap();
+    }
+    let other = report
+        .to_json()
+        .replacen("\"schema\": 1", "\"schema\": 2", 1);
+    fs::write(dir.join("report.json"), other).unwrap();
+    let error = Report::read(&dir).unwrap_err().to_string();
+    assert!(
+        error.ends_with("has schema 2, this program reads 1"),
+        "{error}"
+    );
+    fs::remove_dir_all(&dir).unwrap();
+    assert!(
+        Report::read(&dir)
+            .unwrap_err()
+            .to_string()
+            .starts_with("cannot read")
+    );
+}
+
+#[test]
+fn all_runs_are_a_table_for_other_programs() {
+    let dir = std::env::temp_dir().join(format!("bench-table-{}", std::process::id()));
+    let mut report = report();
+    let late = &mut report.runs[2];
+    (late.throughput_ops, late.operations) = (f64::NAN, 0);
+    late.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
+    report.write(&dir).unwrap();
+    let text = fs::read_to_string(dir.join("runs.csv")).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    let lines = text.lines().map(|line| line.split(',').collect());
+    let lines: Vec<Vec<&str>> = lines.collect();
+    assert_eq!(lines.len(), 1 + report.runs.len());
+    let cell = |run: usize, name: &str| {
+        let column = lines[0].iter().position(|other| *other == name);
+        lines[1 + run][column.unwrap_or_else(|| panic!("{name} in {text}"))]
+    };
+    for (name, value) in [
+        ("algorithm", "raft"),
+        ("verdict.valid", "true"),
+        ("check.ok", "true"),
+        ("clients", "64"),
+        ("rate", ""),
+        ("operations", "80000"),
+        ("throughput_ops", "10000.5"),
+        ("latency_us.p99", "20015"),
+        ("reads_us.p99", ""),
+        ("per_operation.messages", "4.25"),
+        (
+            "faults",
+            "kill leader (node 1) at 3.00 s; kill majority at 5.00 s",
+        ),
+    ] {
+        assert_eq!(cell(0, name), value, "{name}");
+    }
+    // It broke off, and the one after it broke a safety property.
+    for (run, rate) in [(2, "5000.0"), (3, "")] {
+        assert_eq!(cell(run, "verdict.valid"), "false");
+        assert_eq!(cell(run, "rate"), rate);
+        for name in ["operations", "throughput_ops", "latency_us.p50"] {
+            assert_eq!(cell(run, name), "", "{name}");
+        }
+    }
+    let reason = ",\"broke off: \"\"node 2\"\", killed\"\n";
+    assert!(text.contains(reason), "{text}");
+}
+
+/// The usual page would show the figures of another measurement.
+#[test]
+fn a_report_under_another_name_has_a_page_of_its_own() {
+    let dir = std::env::temp_dir().join(format!("bench-page-{}", std::process::id()));
+    report().write(&dir).unwrap();
+    let page = |name: &str| fs::read(dir.join(name)).unwrap();
+    let usual = page("report.html");
+    let before = dir.join("before.json");
+    fs::write(&before, sample().to_json()).unwrap();
+    Report::rebuild(&before).unwrap();
+    assert!(page("report.html") == usual);
+    assert!(page("before.html") != usual);
+    fs::remove_dir_all(&dir).unwrap();
+}
+
+#[test]
+fn a_line_that_was_edited_wrongly_is_named() {
+    let file = std::env::temp_dir().join(format!("bench-edited-{}.json", std::process::id()));
+    let report = report().to_json();
+    let line = |text: &str| report.lines().position(|line| line.contains(text)).unwrap() + 1;
+    let nodes = "\"nodes\": 3,";
+    for (edited, says) in [
+        (
+            format!("{nodes}\n{nodes}"),
+            format!("duplicate field `nodes` at line {}", line(nodes) + 1),
+        ),
+        (
+            "\"nodes\": \"3\",".to_owned(),
+            format!("expected u32 at line {}", line(nodes)),
+        ),
+    ] {
+        fs::write(&file, report.replacen(nodes, &edited, 1)).unwrap();
+        let ReportError::Malformed { source, .. } = Report::read(&file).unwrap_err() else {
+            panic!("it is no report");
+        };
+        let error = source.to_string();
+        assert!(error.contains(&says), "{error}");
+    }
+    fs::remove_file(&file).unwrap();
+}
+
+#[test]
+fn a_folder_has_only_the_runs_of_its_last_report() {
+    let dir = std::env::temp_dir().join(format!("bench-again-{}", std::process::id()));
+    let mut report = report();
+    report.write(&dir).unwrap();
+    let own = ["2026-12-24.json", "000-notes.json"];
+    for name in own {
+        fs::write(dir.join("runs").join(name), "mine").unwrap();
+    }
+    report.runs.truncate(1);
+    report.write(&dir).unwrap();
+    let files = fs::read_dir(dir.join("runs")).unwrap();
+    let files = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    let files: SortedSet<String> = files.collect();
+    fs::remove_dir_all(&dir).unwrap();
+    let ours = ["000-raft-0.json", "000-raft-0.timeline.csv"];
+    let expected = own.into_iter().chain(ours).map(str::to_owned);
+    assert_eq!(files, expected.collect());
+}
+
+/// Such as a baseline to which a wrong `--out` leads.
+#[test]
+fn a_write_protected_file_stays_as_it_was() {
+    let name = format!("bench-protected-{}", std::process::id());
+    let file = std::env::temp_dir().join(name);
+    write(&file, "before").unwrap();
+    let mut permissions = fs::metadata(&file).unwrap().permissions();
+    permissions.set_readonly(true);
+    fs::set_permissions(&file, permissions).unwrap();
+    // The superuser may write it.
+    let is_writable = File::options().write(true).open(&file).is_ok();
+    let written = write(&file, "after");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::remove_file(&file).unwrap();
+    assert_eq!(written.is_ok(), is_writable);
+    assert_eq!(text, if is_writable { "after" } else { "before" });
+}
