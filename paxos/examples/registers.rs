@@ -48,6 +48,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     let Some(operation) = operation else {
+        // What the node has to say, such as which node it has lost. It goes on when its terminal is closed.
+        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+        log.with_ansi(false).log_internal_errors(false).init();
         let settings = cluster.settings::<Paxos>(NodeId(command[1].parse()?))?;
         let mut node = node::start(settings).await?;
         cluster.keep_renewed(&node);

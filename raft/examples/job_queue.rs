@@ -153,6 +153,9 @@ async fn run() -> Result<(), Failure> {
     let group = cluster.client()?.session_pool(Duration::from_secs(10));
     let call = match command {
         ["run", node] => {
+            // What the node has to say, such as who leads. It goes on when its terminal is closed.
+            let log = tracing_subscriber::fmt().with_writer(io::stderr);
+            log.with_ansi(false).log_internal_errors(false).init();
             let (node, state) = (NodeId(node.parse()?), Typed(Queue::default()));
             let mut running = cluster.start::<Raft, _>(node, state).await?;
             let working = tokio::spawn(work(node, running.watch().clone(), group));

@@ -125,6 +125,9 @@ async fn command() -> Anything<()> {
 }
 
 async fn run(site: &ClusterDir, node: NodeId) -> Anything<()> {
+    // What the node has to say, such as who leads. It goes on when its terminal is closed.
+    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+    log.with_ansi(false).log_internal_errors(false).init();
     let mut node = site
         .start::<MultiPaxos, _>(node, Service::default())
         .await?;

@@ -64,6 +64,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
+        // What the node has to say, such as who leads. It goes on when its terminal is closed.
+        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+        log.with_ansi(false).log_internal_errors(false).init();
         let store = Store::default();
         let mut node = site.start::<Raft, _>(NodeId(node.parse()?), store).await?;
         node.keep_time(TICK, |tick| encode(&Operation::Tick { tick }))?;

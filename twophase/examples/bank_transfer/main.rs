@@ -184,6 +184,9 @@ where
     A: Runnable<Request = Request, Event = Event>,
     R: Resource + 'static,
 {
+    // What the node has to say, such as which node it has lost. It goes on when its terminal is closed.
+    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+    log.with_ansi(false).log_internal_errors(false).init();
     let mut settings = dir.settings::<A>(node)?;
     settings.runtime.placement = Placement::Together;
     let steps = Steps::from_env()?;
