@@ -318,14 +318,15 @@ impl MultiPaxos {
         if self.wake_follower(effects) || self.is_resting() {
             return;
         }
-        let [before, earlier, _] = self.pulse.chosen;
+        let [before, earlier, oldest] = self.pulse.chosen;
         self.pulse.chosen = [self.chosen, before, earlier];
         if self.chosen_recorded < self.chosen && before == self.chosen {
             // A node that restarts without knowing that its last entries are chosen asks for them, and would be sent a
             // snapshot where they are trimmed. Once nothing more is chosen, for the record costs a sync.
             self.record_chosen(effects);
         }
-        self.pulse.connected = !self.config.options.elections || self.reaches_quorums();
+        self.pulse.connected =
+            !self.config.options.elections || self.reaches_quorums() || self.gets_on_since(oldest);
         let spoke = core::mem::take(&mut self.pulse.leader_spoke);
         let votes = self.group.is_voter(self.config.node);
         match &self.role {
@@ -343,6 +344,12 @@ impl MultiPaxos {
     pub(crate) fn reaches_quorums(&self) -> bool {
         let mut active = self.group.active().iter();
         active.all(|configuration| configuration.can_decide(|voter| self.hears(voter)))
+    }
+
+    /// Whether this node leads, has had more than `chosen` chosen, and has that much on its own disk. Under load a heartbeat and its
+    /// answer each wait for a disk, and may come too late although a quorum accepts all the time.
+    fn gets_on_since(&self, chosen: Index) -> bool {
+        matches!(&self.role, Role::Leader(leader) if self.chosen > chosen && leader.own >= chosen)
     }
 
     /// Whether `node` has answered lately, or is this one.

@@ -52,7 +52,7 @@ pub(crate) struct Leader {
     /// Own acceptances that the own disk has not reported yet.
     unsynced: Unsynced<Index>,
     /// Up to here the own acceptances are on disk.
-    own: Index,
+    pub(crate) own: Index,
     /// The last slot proposed.
     pub(crate) last: Index,
     /// The last slot taken over from earlier ballots: reads wait until it is chosen.

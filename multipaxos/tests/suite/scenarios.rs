@@ -51,6 +51,7 @@ consensus_core::scenario_tests! { corpus() =>
     mp29_the_one_that_has_everything_takes_over
     mp30_a_removal_that_would_leave_no_quorum
     mp31_a_leader_whose_disk_hangs
+    mp32_a_busy_leader_stays
     mp_a_group_rests_after_a_node_was_away
     mp_a_group_rests_beside_what_was_never_chosen
     mp_a_late_acceptance_counts_for_nothing
