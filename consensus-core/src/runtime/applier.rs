@@ -1,8 +1,10 @@
 //! Runs the service with its open calls, on the pump's task or [on its own](apart).
 
 mod apart;
+mod pool;
 
 pub(super) use apart::{ServiceChannel, run, run_aside};
+pub(super) use pool::Pool;
 
 use super::{
     clock::Clock,

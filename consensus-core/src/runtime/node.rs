@@ -173,8 +173,8 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
     start_on(parts, service, snapshots, None, Some(rests_after))
 }
 
-/// As [`start_with`], for one of many nodes in a process: a service that is placed [apart](Placement::Apart) holds up
-/// no other, even if it never returns. With `rests_after` the protocol may rest, as with [`start_resting`]. Give all of them
+/// As [`start_with`], for one of many nodes in a process: a service that is placed [apart](Placement::Apart) delays
+/// others by a few milliseconds at most, even if it never returns. With `rests_after` the protocol may rest, as with [`start_resting`]. Give all of them
 /// the same `awake`: default time-outs and heartbeat intervals are longer while hundreds do not rest.
 ///
 /// # Errors
@@ -262,7 +262,10 @@ fn start_on<A: Runnable, T: Transport<A::Message>>(
                     let _until_it_ends = on_worker;
                     applier::run(runner, shared, limit).await;
                 }),
-                None => spawn(applier::run_aside(runner, shared, limit)),
+                None => {
+                    let pool = among.map(|_| applier::Pool::current());
+                    spawn(applier::run_aside(runner, shared, limit, pool))
+                }
             };
             Application::Apart(channel, task)
         }

@@ -1,6 +1,6 @@
 //! A service on a task of its own, and what passes between it and the pump.
 
-use super::ServiceRunner;
+use super::{Pool, ServiceRunner};
 use crate::{
     Algorithm, Time,
     runtime::{
@@ -11,15 +11,14 @@ use crate::{
 use alloc::vec::Vec;
 use core::{cell::Cell, future::poll_fn, mem, task::Poll, time::Duration};
 use std::{
-    panic::resume_unwind,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
 };
 use tokio::{
-    sync::Notify,
-    task::JoinError,
+    sync::{Notify, oneshot},
     time::{Instant, sleep_until},
 };
 
@@ -35,6 +34,11 @@ const fn is_behind(events: usize, bytes: u64, events_limit: usize) -> bool {
 /// A service that has more to do lets the tasks run first that it has woken, but no more often than this: that may wake another
 /// thread, which costs some microseconds.
 const GIVES_WAY_EVERY: Duration = Duration::from_millis(1);
+
+/// Work of this length may hold up other services. For longer work, waking a thread adds a tenth at most.
+const SHORT: Duration = Duration::from_micros(200);
+/// A service works in the pool after so many short turns in a row: a slow one has short turns too, in which it only takes calls.
+const POOLED_AFTER: u8 = 8;
 
 /// What passes between the pump and a service on a task of its own.
 #[derive(Debug)]
@@ -251,17 +255,21 @@ async fn let_woken_run() {
     .await;
 }
 
-/// As [`run`], for one of many services in a process: each works on a thread that it alone has meanwhile. One that
-/// hangs holds up no task. Waking a thread costs some microseconds for each batch of commands.
+/// As [`run`], for one of many services in a process: each works on a thread for blocking work, so one that hangs holds up
+/// no task. Waking a thread costs some microseconds for each batch of commands, unless the service has a `pool` and its
+/// batches are [short](SHORT).
 pub(in crate::runtime) async fn run_aside<A: Algorithm>(
     mut runner: ServiceRunner<A>,
     channel: Arc<ServiceChannel<A>>,
     events_limit: usize,
+    pool: Option<Arc<Pool>>,
 ) where
     ServiceRunner<A>: Send + 'static,
     ServiceChannel<A>: Send + Sync + 'static,
 {
     let _ended = Ended(&channel);
+    // It begins with restoring its state.
+    let mut short_in_a_row = 0_u8;
     loop {
         channel.service.prepare_wait();
         if channel.stopping.load(SeqCst) {
@@ -271,9 +279,15 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
         let is_due = next.is_some_and(|moment| moment <= runner.clock.now());
         if channel.is_needed.load(SeqCst) || is_due || runner.take_calls() {
             channel.service.cancel_wait();
-            runner = match work_aside(runner, &channel, events_limit).await {
-                Some(runner) => runner,
-                None => return,
+            let pool = pool.as_deref().filter(|_| short_in_a_row >= POOLED_AFTER);
+            let Some((back, took)) = work_aside(runner, &channel, events_limit, pool).await else {
+                return;
+            };
+            runner = back;
+            // Where a test has paused the clock, the pool would never find that a service holds it up.
+            short_in_a_row = match !took.is_zero() && took <= SHORT {
+                true => short_in_a_row.saturating_add(1),
+                false => 0,
             };
             if let Some(error) = runner.take_broken() {
                 *lock(&channel.broken) = Some(error);
@@ -289,13 +303,14 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
     }
 }
 
-/// Handles everything that has come, on another thread. None when the node has ended before one was free: it does not wait
-/// for the services that hold them all.
+/// Handles what has come on another thread, and says how long that took. None when the node has ended before a thread was
+/// free: it does not wait for the services that hold them all.
 async fn work_aside<A: Algorithm>(
     runner: ServiceRunner<A>,
     channel: &Arc<ServiceChannel<A>>,
     events_limit: usize,
-) -> Option<ServiceRunner<A>>
+    pool: Option<&Pool>,
+) -> Option<(ServiceRunner<A>, Duration)>
 where
     ServiceRunner<A>: Send + 'static,
     ServiceChannel<A>: Send + Sync + 'static,
@@ -305,18 +320,22 @@ where
     channel.lacks_thread.store(true, SeqCst);
     let waiting = Arc::new(Mutex::new(Some(runner)));
     let (taken, shared) = (Arc::clone(&waiting), Arc::clone(channel));
-    let mut working = tokio::task::spawn_blocking(move || {
-        let mut runner = lock(&taken).take()?;
-        shared.lacks_thread.store(false, SeqCst);
-        let mut events = Vec::new();
-        while !shared.stopping.load(SeqCst) && runner.broken.is_none() {
-            if !apply(&mut runner, &shared, &mut events, events_limit) {
-                shared.working.store(0, SeqCst);
-                break;
-            }
+    let (done, mut working) = oneshot::channel();
+    let is_pooled = pool.is_some();
+    let job = move || {
+        let Some(runner) = lock(&taken).take() else {
+            return;
+        };
+        let work = AssertUnwindSafe(|| work(runner, &shared, events_limit, is_pooled));
+        let _ = done.send(catch_unwind(work));
+    };
+    let _submitted = match pool {
+        Some(pool) => Some(pool.submit(job)),
+        None => {
+            tokio::task::spawn_blocking(job);
+            None
         }
-        Some(runner)
-    });
+    };
     let worked = tokio::select! {
         biased;
         worked = &mut working => worked,
@@ -328,12 +347,27 @@ where
             working.await
         }
     };
-    match worked.map_err(JoinError::try_into_panic) {
-        Ok(runner) => runner,
-        Err(Ok(panic)) => resume_unwind(panic),
-        // The runtime is going down, and this task with it.
-        Err(Err(_)) => None,
+    // Without an answer the runtime is going down, and this task with it.
+    Some(worked.ok()?.unwrap_or_else(|panic| resume_unwind(panic)))
+}
+
+/// Handles batches until there is none; only one in a pool, where other services wait behind this one.
+fn work<A: Algorithm>(
+    mut runner: ServiceRunner<A>,
+    channel: &ServiceChannel<A>,
+    events_limit: usize,
+    is_pooled: bool,
+) -> (ServiceRunner<A>, Duration) {
+    channel.lacks_thread.store(false, SeqCst);
+    let (began, mut events) = (runner.clock.now(), Vec::new());
+    while !channel.stopping.load(SeqCst) && runner.broken.is_none() {
+        if !apply(&mut runner, channel, &mut events, events_limit) || is_pooled {
+            channel.working.store(0, SeqCst);
+            break;
+        }
     }
+    let took = runner.clock.now().since(began);
+    (runner, took)
 }
 
 /// Sleeps until there is something to do, or until `next`.

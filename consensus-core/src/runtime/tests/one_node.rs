@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod service_apart;
+
 /// A disk that syncs when the test says so.
 #[derive(Clone, Default)]
 struct Manual(Arc<Mutex<(Vec<Append>, usize)>>);
@@ -439,85 +441,6 @@ async fn a_slow_disk_holds_back_the_log_and_not_what_is_urgent() {
     assert_eq!(bench.disk.taken(), 2);
 }
 
-/// What a service has not handled stays in memory, and a few long commands would fill it.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
-#[tokio::test(start_paused = true)]
-async fn a_service_that_is_many_bytes_behind_holds_back_the_log_and_not_what_is_urgent() {
-    let options = Options {
-        events_waiting: 1,
-        ..apart()
-    };
-    let (parts, disk, sent) = parts(Vec::new(), options);
-    let door = Arc::clone(&parts.protocol);
-    let bench = run((parts, disk, sent));
-    let reply = call(&bench.node, "a");
-    until("the disk has it", || bench.disk.taken() > 0).await;
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
-    let blocked = call(&bench.node, "block");
-    until("it is called", || bench.node.counts().calls >= 2).await;
-    // More than the 4 KiB that may wait with one event.
-    while bench.node.counts().record_bytes <= 4 << 10 {
-        receive(bench.node.inbox(), Message::Store { number: 7 }).await;
-        settle().await;
-    }
-    let last = bench.disk.taken();
-    bench.completion.durable(GroupId(0), Lsn(last as u64));
-    let number = 1 << 48 | 1 << 32 | 1;
-    receive(bench.node.inbox(), Message::Stored { number }).await;
-    settle().await;
-    let before = bench.node.counts();
-    assert_eq!(before.events_waiting, 1, "the answer to the first call");
-    receive(bench.node.inbox(), Message::Store { number: 8 }).await;
-    receive(bench.node.inbox(), Message::Stored { number: 8 }).await;
-    settle().await;
-    assert_eq!(bench.disk.taken(), last, "log messages wait");
-    let received = bench.node.counts().since(&before).messages_received;
-    assert_eq!(received, 1, "control messages flow");
-    drop(closed);
-    assert_eq!(blocked.await, Answer::Done(body("block")));
-    assert_eq!(reply.await, Answer::Done(body("a")));
-    until("the log goes on", || bench.disk.taken() > last).await;
-}
-
-/// Otherwise a leader that needs this node would hear nothing from it until the whole batch is applied.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
-#[tokio::test(start_paused = true)]
-async fn a_node_reads_on_when_its_service_has_handled_enough_of_a_batch() {
-    let options = Options {
-        events_waiting: 2,
-        ..apart()
-    };
-    let (parts, disk, sent) = parts(Vec::new(), options);
-    let door = Arc::clone(&parts.protocol);
-    let bench = run((parts, disk, sent));
-    let (first, second) = (call(&bench.node, "a"), call(&bench.node, "wait"));
-    until("the disk has both", || bench.disk.taken() >= 2).await;
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
-    // Both answers together stand for more than may wait, and one of them for less.
-    while bench.node.counts().record_bytes <= 9 << 10 {
-        receive(bench.node.inbox(), Message::Store { number: 7 }).await;
-        settle().await;
-    }
-    let last = bench.disk.taken();
-    bench.completion.durable(GroupId(0), Lsn(last as u64));
-    for call in 1..=2 {
-        let number = 1 << 48 | 1 << 32 | call;
-        receive(bench.node.inbox(), Message::Stored { number }).await;
-    }
-    settle().await;
-    receive(bench.node.inbox(), Message::Store { number: 8 }).await;
-    until("the log goes on", || bench.disk.taken() > last).await;
-    drop(closed);
-    assert_eq!(first.await, Answer::Done(body("a")));
-    assert_eq!(second.await, Answer::Done(body("wait")));
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_sender_waits_while_the_inbox_is_full() {
     let bench = bench(Options {
@@ -611,53 +534,4 @@ async fn a_log_with_a_gap_or_of_another_protocol_is_refused() {
     let (foreign, ..) = parts(vec![foreign], Options::default());
     let error = start(foreign).map(drop).expect_err("not a record");
     assert!(error.to_string().starts_with("record 4 "), "{error}");
-}
-
-/// Tokio has a limited number of threads for work that blocks, and services that do not return hold them all.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the services must block meanwhile"
-)]
-#[test]
-fn a_node_whose_service_finds_no_thread_says_so_and_ends_in_order() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .max_blocking_threads(2)
-        .build();
-    runtime.expect("starts").block_on(async {
-        let bench = bench(apart());
-        let reply = call(&bench.node, "a");
-        until("the disk has it", || bench.disk.taken() > 0).await;
-        let door = Door::default();
-        let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut hanging = Vec::new();
-        for _ in 0..2 {
-            let node = cluster::<Toy>(1, &door, &apart())
-                .expect("starts")
-                .remove(0);
-            let open = call(&node, "block");
-            until("it is called", || node.counts().calls > 0).await;
-            hanging.push((node, open));
-        }
-        bench.completion.durable(GroupId(0), Lsn(1));
-        let number = 1 << 48 | 1 << 32 | 1;
-        receive(bench.node.inbox(), Message::Stored { number }).await;
-        for _ in 0..20 {
-            tokio::time::advance(Duration::from_millis(100)).await;
-            settle().await;
-        }
-        assert!(bench.node.counts().service_busy_ns > 0);
-        let stopped = tokio::spawn(bench.node.shutdown());
-        let since = std::time::Instant::now();
-        while !stopped.is_finished() {
-            // For a node that waits for ever to fail, not a bound for one that works.
-            assert!(since.elapsed() < Duration::from_secs(60), "it waits");
-            tokio::time::advance(Duration::from_secs(1)).await;
-        }
-        let ended = stopped.await.expect("no panic");
-        ended.expect("its own service does not hang");
-        assert_eq!(reply.await, Answer::Unknown);
-        drop(closed);
-    });
 }

@@ -1,0 +1,238 @@
+//! A thread pool for the short batches of many services: one thread handles all that are ready, one after another.
+//!
+//! To wake a thread for each batch takes longer than a batch of a few commands does. A batch may also never end, so the
+//! batches behind it get more threads when they have waited for [`HELD_UP`].
+
+use crate::runtime::event_count::lock;
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use core::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex, Weak},
+};
+use tokio::{
+    runtime::{Handle, Id},
+    sync::{
+        Notify,
+        oneshot::{self, error::TryRecvError},
+    },
+    task::{AbortHandle, JoinHandle, spawn_blocking, yield_now},
+    time::{sleep, timeout},
+};
+
+/// A thread has so long to empty the queue; then the number of threads doubles. Tokio has no shorter timer.
+const HELD_UP: Duration = Duration::from_millis(1);
+
+/// The pause after the system has refused a thread.
+const REFUSED: Duration = Duration::from_millis(100);
+
+/// One pool for each runtime: its threads are the runtime's.
+static POOLS: Mutex<Vec<(Id, Weak<Pool>)>> = Mutex::new(Vec::new());
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The pool of one runtime. Its task ends with the last user.
+pub(in crate::runtime) struct Pool {
+    queue: Arc<Queue>,
+    dispatcher: AbortHandle,
+    /// How many [`Submitted`] there are.
+    submitted: AtomicUsize,
+}
+
+/// A job, until the task that waits for it has run again and drops this.
+#[must_use]
+pub(super) struct Submitted<'a>(&'a Pool);
+
+impl Drop for Submitted<'_> {
+    fn drop(&mut self) {
+        self.0.submitted.fetch_sub(1, Relaxed);
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    jobs: Mutex<VecDeque<Job>>,
+    /// Told when a job finds the queue empty.
+    filled: Notify,
+}
+
+impl Pool {
+    /// The pool of the current runtime.
+    pub(in crate::runtime) fn current() -> Arc<Self> {
+        let id = Handle::current().id();
+        let mut pools = lock(&POOLS);
+        pools.retain(|(_, pool)| pool.strong_count() > 0);
+        let mut own = pools.iter().filter(|(other, _)| *other == id);
+        if let Some(pool) = own.find_map(|(_, pool)| pool.upgrade()) {
+            return pool;
+        }
+        let queue = Arc::<Queue>::default();
+        let dispatcher = tokio::spawn(dispatch(Arc::clone(&queue))).abort_handle();
+        let pool = Arc::new(Self {
+            queue,
+            dispatcher,
+            submitted: AtomicUsize::new(0),
+        });
+        pools.push((id, Arc::downgrade(&pool)));
+        pool
+    }
+
+    /// Has `job` run on a thread for blocking work.
+    pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) -> Submitted<'_> {
+        let is_alone = self.submitted.fetch_add(1, Relaxed) == 0;
+        let submitted = Submitted(self);
+        if is_alone {
+            // The queue would add a fifth to the time that a lone client waits.
+            spawn_blocking(job);
+            return submitted;
+        }
+        let mut jobs = lock(&self.queue.jobs);
+        jobs.push_back(Box::new(job));
+        let is_first = jobs.len() == 1;
+        drop(jobs);
+        if is_first {
+            self.queue.filled.notify_one();
+        }
+        submitted
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        self.dispatcher.abort();
+    }
+}
+
+impl Queue {
+    fn len(&self) -> usize {
+        lock(&self.jobs).len()
+    }
+
+    fn pop(&self) -> Option<Job> {
+        lock(&self.jobs).pop_front()
+    }
+}
+
+/// Starts threads while jobs wait.
+async fn dispatch(queue: Arc<Queue>) {
+    loop {
+        queue.filled.notified().await;
+        // The tasks that are ready have jobs too.
+        yield_now().await;
+        let mut threads = 1;
+        loop {
+            let started = (0..queue.len().min(threads)).map(|_| Worker::start(&queue));
+            // Tokio panics when it has no thread and gets none. All services would wait for ever without this task.
+            let Ok(last) = catch_unwind(AssertUnwindSafe(|| started.reduce(|_, last| last))) else {
+                sleep(REFUSED).await;
+                continue;
+            };
+            let Some(last) = last else { break };
+            // It has found the queue empty, so a later job has told `filled`.
+            if last.ends_in_time().await {
+                break;
+            }
+            threads = threads.saturating_mul(2);
+        }
+    }
+}
+
+/// A thread that runs jobs until there is none.
+struct Worker {
+    begun: oneshot::Receiver<()>,
+    ended: JoinHandle<()>,
+}
+
+impl Worker {
+    fn start(queue: &Arc<Queue>) -> Self {
+        let (begins, begun) = oneshot::channel();
+        let queue = Arc::clone(queue);
+        let ended = spawn_blocking(move || {
+            drop(begins);
+            while let Some(job) = queue.pop() {
+                // The jobs behind it still have to run.
+                let _ = catch_unwind(AssertUnwindSafe(job));
+            }
+        });
+        Self { begun, ended }
+    }
+
+    async fn ends_in_time(mut self) -> bool {
+        if timeout(HELD_UP, &mut self.ended).await.is_ok() {
+            return true;
+        }
+        if self.begun.try_recv() != Err(TryRecvError::Empty) {
+            return false;
+        }
+        // The runtime has no thread free, or the system no processor: asking for more would not help.
+        let _ = self.begun.await;
+        timeout(HELD_UP, self.ended).await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{sync::RwLock, thread};
+    use tokio::sync::mpsc;
+
+    /// The clock stands still, so no job is ever held up.
+    #[tokio::test(start_paused = true)]
+    async fn jobs_that_are_ready_together_share_one_thread_and_keep_their_order() {
+        let (pool, (done, mut seen)) = (Pool::current(), mpsc::unbounded_channel());
+        let _first = pool.submit(|| ());
+        for job in 0..100 {
+            let done = done.clone();
+            let _ = pool.submit(move || done.send((job, thread::current().id())).expect("awaited"));
+        }
+        let mut threads = Vec::new();
+        for next in 0..100 {
+            let (job, thread) = seen.recv().await.expect("runs");
+            assert_eq!(job, next);
+            threads.push(thread);
+        }
+        threads.dedup();
+        assert_eq!(threads.len(), 1);
+    }
+
+    #[expect(clippy::await_holding_lock, reason = "the jobs must block meanwhile")]
+    #[tokio::test]
+    async fn a_job_runs_behind_and_after_others_that_hang_or_panic() {
+        let (pool, door) = (Pool::current(), Arc::new(RwLock::new(())));
+        let closed = door.write().expect("new");
+        let _first = pool.submit(|| ());
+        let _ = pool.submit(|| panic!("as the test wants"));
+        for _ in 0..40 {
+            let door = Arc::clone(&door);
+            let _ = pool.submit(move || drop(door.read()));
+        }
+        for _ in 0..2 {
+            let (done, has_run) = oneshot::channel();
+            let _ = pool.submit(move || done.send(()).expect("awaited"));
+            has_run.await.expect("runs");
+        }
+        drop(closed);
+    }
+
+    #[tokio::test]
+    async fn a_job_that_is_alone_is_not_queued() {
+        let pool = Pool::current();
+        for _ in 0..2 {
+            let _alone = pool.submit(|| ());
+            assert_eq!(pool.queue.len(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_runtime_has_one_pool_which_ends_with_its_last_user() {
+        let pool = Pool::current();
+        assert!(Arc::ptr_eq(&pool, &Pool::current()));
+        let queue = Arc::downgrade(&pool.queue);
+        drop(pool);
+        yield_now().await;
+        assert_eq!(queue.strong_count(), 0);
+    }
+}
