@@ -1,7 +1,11 @@
 //! Hosts that report lost nodes, and what a group does after such a loss.
 
-use super::{Action, Checkable, State, World, step::guarded};
-use crate::{Input, NodeId, Violation};
+use super::{
+    Action, Checkable, State, World,
+    memo::{Cause, Memo},
+    step::guarded,
+};
+use crate::{NodeId, Violation};
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 use stateright::{Model, Property};
@@ -9,7 +13,7 @@ use stateright::{Model, Property};
 /// What leads from one state to the next.
 pub(super) enum Happens<A: Checkable> {
     Action(Action<A>),
-    /// The host of `to` reports `lost`: [`Input::Unreachable`].
+    /// The host of `to` reports `lost`: [`Input::Unreachable`](crate::Input::Unreachable).
     Report {
         to: NodeId,
         lost: NodeId,
@@ -62,7 +66,7 @@ impl<A: Checkable> World<A> {
     /// `prepare` is called with the protocol of every node before each of its starts.
     #[must_use]
     pub fn prepare(mut self, prepare: fn(&mut A)) -> Self {
-        self.prepare = prepare;
+        (self.prepare, self.memo) = (prepare, Memo::default());
         self
     }
 
@@ -108,7 +112,7 @@ impl<A: Checkable> World<A> {
             Happens::Report { to, lost } => {
                 let mut state = last.clone();
                 state.violation = guarded(|| {
-                    self.input_at(&mut state, *to, Input::Unreachable(*lost));
+                    self.input_at(&mut state, *to, Cause::Unreachable(*lost));
                     self.forget_timers(&mut state);
                     Ok(())
                 })
@@ -202,7 +206,7 @@ impl<A: Checkable> World<A> {
         state.network.retain(|envelope| envelope.to != lost);
         for _ in 0..2 {
             for place in &others {
-                self.input(&mut state, *place, Input::Unreachable(lost));
+                self.input(&mut state, *place, Cause::Unreachable(lost));
             }
             self.settle(&mut state, &others);
         }
@@ -242,7 +246,7 @@ impl<A: Checkable> World<A> {
                     if is_reached(state) {
                         return true;
                     }
-                    self.fire(state, place, timer);
+                    self.input(state, place, Cause::Fire(timer));
                     self.settle(state, places);
                 }
             }
@@ -255,7 +259,7 @@ impl<A: Checkable> World<A> {
         for _ in 0..MESSAGES {
             for place in places {
                 if !state.nodes[*place].pending.is_empty() {
-                    self.sync(state, *place);
+                    self.input(state, *place, Cause::Sync);
                 }
             }
             let Some(envelope) = state.network.distinct().next().cloned() else {

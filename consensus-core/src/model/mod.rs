@@ -29,6 +29,7 @@
 
 pub mod commit;
 mod host;
+mod memo;
 mod state;
 mod step;
 
@@ -124,6 +125,7 @@ pub struct World<A: Checkable> {
     begins: Option<Reached<A>>,
     reports: u8,
     after_loss: Option<host::AfterLoss<A>>,
+    memo: memo::Memo<A>,
 }
 
 impl<A: Checkable> World<A> {
@@ -149,6 +151,7 @@ impl<A: Checkable> World<A> {
             begins: None,
             reports: 0,
             after_loss: None,
+            memo: memo::Memo::default(),
         })
     }
 
@@ -190,7 +193,7 @@ impl<A: Checkable> World<A> {
     /// kept, fewer states.
     #[must_use]
     pub fn remember(mut self, remembers: fn(&A::Event) -> bool) -> Self {
-        self.remembers = remembers;
+        (self.remembers, self.memo) = (remembers, memo::Memo::default());
         self
     }
 

@@ -25,8 +25,15 @@ fn fingerprint(value: &impl Hash) -> u64 {
     FixedState::default().hash_one(value)
 }
 
+/// A value with its fingerprint.
+pub(super) type Entry<T> = (u64, Arc<T>);
+
+pub(super) fn entry<T: Hash>(value: T) -> Entry<T> {
+    (fingerprint(&value), Arc::new(value))
+}
+
 /// A multiset of values without an order of their own, sorted by fingerprint: equal bags have equal order.
-pub(super) struct Bag<T>(Vec<(u64, Arc<T>)>);
+pub(super) struct Bag<T>(Vec<Entry<T>>);
 
 impl<T> Clone for Bag<T> {
     fn clone(&self) -> Self {
@@ -37,29 +44,23 @@ impl<T> Clone for Bag<T> {
 impl<T: Hash + Eq> Bag<T> {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
-    fn place(&self, value: &T) -> Result<usize, (u64, usize)> {
-        let print = fingerprint(value);
-        let start = self.0.partition_point(|(other, _)| *other < print);
-        let same = self.0[start..]
+    /// Adds a value; with `unique`, only if it is not there yet.
+    pub(super) fn add(&mut self, entry: &Entry<T>, unique: bool) {
+        let start = self.0.partition_point(|(print, _)| *print < entry.0);
+        let mut same = self.0[start..]
             .iter()
-            .take_while(|(other, _)| *other == print);
-        same.enumerate()
-            .find(|(_, (_, other))| **other == *value)
-            .map(|(i, _)| start + i)
-            .ok_or((print, start))
-    }
-
-    /// Adds `value`; with `unique`, only if it is not there yet.
-    pub(super) fn add(&mut self, value: T, unique: bool) {
-        match self.place(&value) {
-            Ok(_) if unique => {}
-            Ok(at) => self.0.insert(at, self.0[at].clone()),
-            Err((print, at)) => self.0.insert(at, (print, Arc::new(value))),
+            .take_while(|other| other.0 == entry.0);
+        match same.position(|other| other.1 == entry.1) {
+            Some(_) if unique => {}
+            Some(at) => self.0.insert(start + at, self.0[start + at].clone()),
+            None => self.0.insert(start, entry.clone()),
         }
     }
 
-    pub(super) fn remove(&mut self, value: &T) {
-        if let Ok(at) = self.place(value) {
+    pub(super) fn remove(&mut self, value: &Arc<T>) {
+        // Almost always it was taken from this bag, and nothing has to be compared.
+        let same = self.iter().position(|other| Arc::ptr_eq(other, value));
+        if let Some(at) = same.or_else(|| self.iter().position(|other| other == value)) {
             self.0.remove(at);
         }
     }
@@ -76,16 +77,11 @@ impl<T: Hash + Eq> Bag<T> {
 
     /// All different values.
     pub(super) fn distinct(&self) -> impl Iterator<Item = &Arc<T>> + '_ {
-        let mut last: Option<&Arc<T>> = None;
-        self.iter().filter(move |value| {
-            let first = last.is_none_or(|last| last != *value);
-            last = Some(value);
-            first
-        })
+        self.0.chunk_by(|a, b| a == b).map(|equal| &equal[0].1)
     }
 }
 
-impl<T: PartialEq> PartialEq for Bag<T> {
+impl<T: Eq> PartialEq for Bag<T> {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
@@ -169,6 +165,12 @@ impl<A: Checkable> PartialEq for Node<A> {
 // `Eq` lets `Arc` take a node as equal to itself without comparing it.
 impl<A: Checkable> Eq for Node<A> {}
 
+impl<A: Checkable> Hash for Node<A> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.print.hash(state);
+    }
+}
+
 /// One moment of a cluster.
 pub struct State<A: Checkable> {
     pub(super) ids: Arc<[NodeId]>,
@@ -249,7 +251,7 @@ impl<A: Checkable> PartialEq for State<A> {
 
 impl<A: Checkable> Hash for State<A> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.nodes.iter().for_each(|node| node.print.hash(state));
+        self.nodes.iter().for_each(|node| node.hash(state));
         self.network.hash(state);
         self.told.hash(state);
         (self.asked, self.down, self.crashes, self.alarms).hash(state);

@@ -2,12 +2,11 @@
 
 use super::{
     Checkable, Envelope, State, World,
-    state::{Bag, Node},
+    memo::{Cause, CauseOf},
+    state::Bag,
 };
-use crate::{Boot, Input, Lsn, NodeId, Outlet, Stepper, Time, Violation};
+use crate::{Boot, Lsn, NodeId, Violation};
 use alloc::{
-    collections::BTreeSet,
-    format,
     string::{String, ToString},
     sync::Arc,
     vec::Vec,
@@ -117,41 +116,6 @@ impl<A: Checkable> fmt::Debug for Action<A> {
     }
 }
 
-/// Collects the messages, events and releases of a node.
-struct Out<'a, A: Checkable> {
-    world: &'a World<A>,
-    from: NodeId,
-    network: &'a mut Bag<Envelope<A::Message>>,
-    told: &'a mut Bag<(NodeId, A::Event)>,
-    released: &'a mut Lsn,
-    down: u32,
-}
-
-impl<A: Checkable> Outlet<A::Message, A::Event> for Out<'_, A> {
-    fn message(&mut self, to: NodeId, message: A::Message) {
-        let from = self.from;
-        let envelope = Envelope { from, to, message };
-        // A node that is down never receives it.
-        if self
-            .world
-            .place(to)
-            .is_some_and(|at| self.down & 1 << at == 0)
-        {
-            self.network.add(envelope, false);
-        }
-    }
-
-    fn event(&mut self, event: A::Event) {
-        if (self.world.remembers)(&event) {
-            self.told.add((self.from, event), true);
-        }
-    }
-
-    fn release(&mut self, before: Lsn) {
-        *self.released = before.max(*self.released);
-    }
-}
-
 impl<A: Checkable> World<A> {
     fn place(&self, node: NodeId) -> Option<usize> {
         self.nodes.iter().position(|(id, _)| *id == node)
@@ -177,7 +141,7 @@ impl<A: Checkable> World<A> {
             for place in 0..self.nodes.len() {
                 let node = self.recover(place, Boot(1), Vec::new(), Lsn(1))?;
                 state.nodes.push(Arc::new(node));
-                self.input(&mut state, place, Input::Start);
+                self.input(&mut state, place, Cause::Start);
             }
             self.begins
                 .map_or(Ok(()), |ready| self.begin(&mut state, ready))
@@ -256,13 +220,9 @@ impl<A: Checkable> World<A> {
                 let fresh = (0..self.requests.len())
                     .find(|i| state.asked & 1 << i == 0 && asked(&self.requests[*i]));
                 state.asked |= fresh.map_or(0, |i| 1 << i);
-                self.input_at(state, *node, Input::Request(request.clone()));
+                self.input_at(state, *node, Cause::Request(request.clone()));
             }
-            Action::Sync(node) => {
-                if let Some(place) = self.place(*node) {
-                    self.sync(state, place);
-                }
-            }
+            Action::Sync(node) => self.input_at(state, *node, Cause::Sync),
             Action::Crash { node, kept, .. } => {
                 state.crashes += 1;
                 if let Some(place) = self.place(*node) {
@@ -272,32 +232,20 @@ impl<A: Checkable> World<A> {
             Action::Start(node) => {
                 if let Some(place) = self.place(*node) {
                     state.down &= !(1 << place);
-                    self.input(state, place, Input::Start);
+                    self.input(state, place, Cause::Start);
                 }
             }
             Action::Fire(node, timer) => {
                 state.alarms += 1;
-                if let Some(place) = self.place(*node) {
-                    self.fire(state, place, *timer);
-                }
+                self.input_at(state, *node, Cause::Fire(*timer));
             }
             Action::Reclaim(node) => {
                 state.reclaims += 1;
-                if let Some(place) = self.place(*node) {
-                    let last = Lsn(state.nodes[place].durable.len() as u64);
-                    self.input(state, place, Input::Reclaim(last.next()));
-                }
+                self.input_at(state, *node, Cause::Reclaim);
             }
         }
         self.forget_timers(state);
         Ok(())
-    }
-
-    /// A timer expires, if it is still set.
-    pub(super) fn fire(&self, state: &mut State<A>, place: usize, timer: A::Timer) {
-        if Arc::make_mut(&mut state.nodes[place]).timers.remove(&timer) {
-            self.input(state, place, Input::Timer(timer));
-        }
     }
 
     /// Clears timers that can no longer expire, so that states that differ only in these are equal. They do expire
@@ -306,110 +254,51 @@ impl<A: Checkable> World<A> {
         if state.alarms < self.bounds.alarms || self.after_loss.is_some() {
             return;
         }
-        for node in &mut state.nodes {
-            if !node.timers.is_empty() {
-                let node = Arc::make_mut(node);
-                node.timers.clear();
-                node.seal();
+        for place in 0..state.nodes.len() {
+            if !state.nodes[place].timers.is_empty() {
+                self.input(state, place, Cause::ForgetTimers);
             }
         }
     }
 
-    pub(super) fn deliver(&self, state: &mut State<A>, envelope: &Envelope<A::Message>) {
-        let input = Input::Receive {
-            from: envelope.from,
-            message: envelope.message.clone(),
-        };
-        self.input_at(state, envelope.to, input);
+    pub(super) fn deliver(&self, state: &mut State<A>, envelope: &Arc<Envelope<A::Message>>) {
+        self.input_at(state, envelope.to, Cause::Receive(Arc::clone(envelope)));
     }
 
-    pub(super) fn input_at(&self, state: &mut State<A>, node: NodeId, input: Input<A>) {
+    pub(super) fn input_at(&self, state: &mut State<A>, node: NodeId, cause: CauseOf<A>) {
         if let Some(place) = self.place(node) {
-            self.input(state, place, input);
+            self.input(state, place, cause);
         }
     }
 
-    pub(super) fn sync(&self, state: &mut State<A>, place: usize) {
-        let node = Arc::make_mut(&mut state.nodes[place]);
-        node.durable.append(&mut node.pending);
-        let durable = Lsn(node.durable.len() as u64);
-        self.input(state, place, Input::Durable(durable));
-    }
-
-    /// Handles one input as a batch of its own.
-    pub(super) fn input(&self, state: &mut State<A>, place: usize, input: Input<A>) {
-        let node = Arc::make_mut(&mut state.nodes[place]);
-        let mut released = node.released;
-        let mut out = Out {
-            world: self,
-            from: self.nodes[place].0,
-            network: &mut state.network,
-            told: &mut state.told,
-            released: &mut released,
-            down: state.down,
-        };
-        let (protocol, stepper) = (&mut node.protocol, &mut node.stepper);
-        stepper.step(protocol, Time::ZERO, [input], &mut out);
-        node.released = released;
-        node.pending.extend(stepper.take_records().2);
-        for (timer, after) in stepper.take_timers() {
-            if after.is_some() {
-                node.timers.insert(timer);
-            } else {
-                node.timers.remove(&timer);
+    /// One step of a node, for any cause but a crash.
+    pub(super) fn input(&self, state: &mut State<A>, place: usize, cause: CauseOf<A>) {
+        let step = self.step_of(place, &state.nodes[place], cause);
+        let step = step.expect("only a recovery fails");
+        state.nodes[place] = Arc::clone(&step.node);
+        for message in &step.messages {
+            // A node that is down never receives it.
+            let to = self.place(message.1.to);
+            if to.is_some_and(|at| state.down & 1 << at == 0) {
+                state.network.add(message, false);
             }
         }
-        node.seal();
+        for event in &step.events {
+            state.told.add(event, true);
+        }
     }
 
     fn crash(&self, state: &mut State<A>, place: usize, kept: usize) -> Result<(), Violation> {
-        let node = &state.nodes[place];
-        let mut records = node.durable.clone();
-        records.extend_from_slice(&node.pending[..kept]);
-        let boot = Boot(node.boot.0 + 1);
-        let node = self.recover(place, boot, records, node.released)?;
-        state.nodes[place] = Arc::new(node);
+        let crashed = self.step_of(place, &state.nodes[place], Cause::Crash(kept))?;
+        state.nodes[place] = Arc::clone(&crashed.node);
         if self.synchronous {
             state.down |= 1 << place;
             let id = self.nodes[place].0;
             state.network.retain(|envelope| envelope.to != id);
-            Arc::make_mut(&mut state.nodes[place]).seal();
         } else {
-            self.input(state, place, Input::Start);
+            self.input(state, place, Cause::Start);
         }
         Ok(())
-    }
-
-    fn recover(
-        &self,
-        place: usize,
-        boot: Boot,
-        durable: Vec<A::Record>,
-        released: Lsn,
-    ) -> Result<Node<A>, Violation> {
-        let (id, config) = &self.nodes[place];
-        let last = Lsn(durable.len() as u64);
-        let numbered = durable.iter().enumerate();
-        let records: Vec<_> = numbered
-            .map(|(i, record)| (Lsn(i as u64 + 1), record.clone()))
-            .skip_while(|(lsn, _)| *lsn < released)
-            .collect();
-        let recovered = A::recover(config.clone(), boot, records);
-        let mut protocol = recovered.map_err(|error| Violation {
-            property: "every prefix of the records is a legal state",
-            detail: format!("node {id}: {error}"),
-        })?;
-        (self.prepare)(&mut protocol);
-        Ok(Node {
-            boot,
-            protocol,
-            stepper: Stepper::new(last),
-            timers: BTreeSet::new(),
-            durable,
-            pending: Vec::new(),
-            released,
-            print: 0,
-        })
     }
 }
 

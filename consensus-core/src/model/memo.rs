@@ -1,0 +1,223 @@
+//! Memoization of the steps of single nodes.
+//!
+//! A million states of a cluster are made of some thousand states of its nodes. Protocols are deterministic, so each step of a
+//! node is run once, and looked up from then on. One node stands for all that are equal to it, as one state does in the search.
+
+use super::{
+    Checkable, Envelope, World,
+    state::{Entry, Node, entry},
+};
+use crate::{Boot, Input, Lsn, NodeId, Outlet, Protocol, Stepper, Time, Violation};
+use alloc::{boxed::Box, collections::BTreeSet, format, sync::Arc, vec::Vec};
+use foldhash::fast::FixedState;
+use hashbrown::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// No more steps than this are kept, for each may keep a node in memory. None is ever dropped: the checker finds its paths by
+/// taking their steps again, which must lead to the very same nodes.
+const STEPS_MAX: usize = 1 << 19;
+
+/// What happens to one node. Generic over the parts of a protocol, so that its traits can be derived.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) enum Cause<M, R, T> {
+    Start,
+    Receive(Arc<Envelope<M>>),
+    Request(R),
+    /// A timer expires, if it is set.
+    Fire(T),
+    Sync,
+    Unreachable(NodeId),
+    Reclaim,
+    /// So many of its unsynced records survive. It has not started again yet.
+    Crash(usize),
+    /// Its timers will never expire.
+    ForgetTimers,
+}
+
+pub(super) type CauseOf<A> =
+    Cause<<A as Protocol>::Message, <A as Protocol>::Request, <A as Protocol>::Timer>;
+
+/// A node after a step, and what it has emitted.
+pub(super) struct Step<A: Checkable> {
+    pub(super) node: Arc<Node<A>>,
+    pub(super) messages: Vec<Entry<Envelope<A::Message>>>,
+    /// Those that the world [remembers](World::remember).
+    pub(super) events: Vec<Entry<(NodeId, A::Event)>>,
+}
+
+/// The steps that were run. Boxed, so that a world is `Unpin` whatever the timers are.
+pub(super) struct Memo<A: Checkable>(Box<Mutex<Tables<A>>>);
+
+/// A node with its place in the world: nodes with different configurations may be equal.
+type Placed<A> = (usize, Arc<Node<A>>);
+
+type Key<A> = (Placed<A>, CauseOf<A>);
+
+struct Tables<A: Checkable> {
+    steps: HashMap<Key<A>, Arc<Step<A>>, FixedState>,
+    /// Many steps lead to the same node. It is in memory once, and so compared by its address.
+    nodes: HashSet<Placed<A>, FixedState>,
+}
+
+impl<A: Checkable> Default for Memo<A> {
+    fn default() -> Self {
+        let (steps, nodes) = Default::default();
+        Self(Box::new(Mutex::new(Tables { steps, nodes })))
+    }
+}
+
+impl<A: Checkable> Memo<A> {
+    fn tables(&self) -> MutexGuard<'_, Tables<A>> {
+        // The protocol, which may panic, does not run under the lock.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Collects the messages, events and releases of a node.
+struct Out<A: Checkable> {
+    from: NodeId,
+    remembers: fn(&A::Event) -> bool,
+    messages: Vec<Entry<Envelope<A::Message>>>,
+    events: Vec<Entry<(NodeId, A::Event)>>,
+    released: Lsn,
+}
+
+impl<A: Checkable> Outlet<A::Message, A::Event> for Out<A> {
+    fn message(&mut self, to: NodeId, message: A::Message) {
+        let from = self.from;
+        self.messages.push(entry(Envelope { from, to, message }));
+    }
+
+    fn event(&mut self, event: A::Event) {
+        if (self.remembers)(&event) {
+            self.events.push(entry((self.from, event)));
+        }
+    }
+
+    fn release(&mut self, before: Lsn) {
+        self.released = before.max(self.released);
+    }
+}
+
+impl<A: Checkable> World<A> {
+    /// The step of `node`, which is at `place`.
+    ///
+    /// # Errors
+    /// When it crashes, and cannot recover from its disk.
+    pub(super) fn step_of(
+        &self,
+        place: usize,
+        node: &Arc<Node<A>>,
+        cause: CauseOf<A>,
+    ) -> Result<Arc<Step<A>>, Violation> {
+        let key = ((place, Arc::clone(node)), cause);
+        if let Some(known) = self.memo.tables().steps.get(&key) {
+            return Ok(Arc::clone(known));
+        }
+        let mut step = self.run(place, node, &key.1)?;
+        let mut tables = self.memo.tables();
+        if tables.steps.len() >= STEPS_MAX {
+            return Ok(Arc::new(step));
+        }
+        step.node = Arc::clone(&tables.nodes.get_or_insert((place, step.node)).1);
+        let step = Arc::new(step);
+        tables.steps.insert(key, Arc::clone(&step));
+        Ok(step)
+    }
+
+    /// Handles one input as a batch of its own.
+    fn run(
+        &self,
+        place: usize,
+        before: &Node<A>,
+        cause: &CauseOf<A>,
+    ) -> Result<Step<A>, Violation> {
+        let mut node = before.clone();
+        let last = |node: &Node<A>| Lsn(node.durable.len() as u64);
+        let input = match *cause {
+            Cause::Start => Some(Input::Start),
+            Cause::Receive(ref envelope) => Some(Input::Receive {
+                from: envelope.from,
+                message: envelope.message.clone(),
+            }),
+            Cause::Request(ref request) => Some(Input::Request(request.clone())),
+            Cause::Fire(timer) => node.timers.remove(&timer).then_some(Input::Timer(timer)),
+            Cause::Sync => {
+                node.durable.append(&mut node.pending);
+                Some(Input::Durable(last(&node)))
+            }
+            Cause::Unreachable(lost) => Some(Input::Unreachable(lost)),
+            Cause::Reclaim => Some(Input::Reclaim(last(&node).next())),
+            Cause::Crash(kept) => {
+                node.durable.extend_from_slice(&node.pending[..kept]);
+                node = self.recover(place, Boot(node.boot.0 + 1), node.durable, node.released)?;
+                None
+            }
+            Cause::ForgetTimers => {
+                node.timers.clear();
+                None
+            }
+        };
+        let mut out = Out::<A> {
+            from: self.nodes[place].0,
+            remembers: self.remembers,
+            messages: Vec::new(),
+            events: Vec::new(),
+            released: node.released,
+        };
+        if let Some(input) = input {
+            let (protocol, stepper) = (&mut node.protocol, &mut node.stepper);
+            stepper.step(protocol, Time::ZERO, [input], &mut out);
+            node.released = out.released;
+            node.pending.extend(stepper.take_records().2);
+            for (timer, after) in stepper.take_timers() {
+                if after.is_some() {
+                    node.timers.insert(timer);
+                } else {
+                    node.timers.remove(&timer);
+                }
+            }
+        }
+        node.seal();
+        Ok(Step {
+            node: Arc::new(node),
+            messages: out.messages,
+            events: out.events,
+        })
+    }
+
+    /// The node at `place` with these records on its disk, before its start.
+    pub(super) fn recover(
+        &self,
+        place: usize,
+        boot: Boot,
+        durable: Vec<A::Record>,
+        released: Lsn,
+    ) -> Result<Node<A>, Violation> {
+        let (id, config) = &self.nodes[place];
+        let last = Lsn(durable.len() as u64);
+        let numbered = durable.iter().enumerate();
+        let records: Vec<_> = numbered
+            .map(|(i, record)| (Lsn(i as u64 + 1), record.clone()))
+            .skip_while(|(lsn, _)| *lsn < released)
+            .collect();
+        let recovered = A::recover(config.clone(), boot, records);
+        let mut protocol = recovered.map_err(|error| Violation {
+            property: "every prefix of the records is a legal state",
+            detail: format!("node {id}: {error}"),
+        })?;
+        (self.prepare)(&mut protocol);
+        let mut node = Node {
+            boot,
+            protocol,
+            stepper: Stepper::new(last),
+            timers: BTreeSet::new(),
+            durable,
+            pending: Vec::new(),
+            released,
+            print: 0,
+        };
+        node.seal();
+        Ok(node)
+    }
+}
