@@ -201,7 +201,7 @@ pub use gate::{Gate, Outlet};
 pub use ids::{Boot, ClientId, ClusterId, DiskId, GroupId, Index, Lsn, NodeId, Sequence, Token};
 pub use ignored_in_eq::IgnoredInEq;
 pub use log_clock::{LogClock, Tick};
-pub use protocol::{Input, Invariants, Protocol, RecoverError, Violation};
+pub use protocol::{Input, Invariants, Protocol, RecoverError, Violation, digest};
 pub use quorum::{Flexible, Joint, Members, QuorumError, Tally, majority};
 pub use state_machine::StateMachine;
 pub use stepper::Stepper;

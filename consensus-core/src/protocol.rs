@@ -194,6 +194,12 @@ pub struct Violation {
     pub detail: alloc::string::String,
 }
 
+/// What [`Invariants`] keep of a value to compare it with others. Not for disk or wire: it differs between machines and releases.
+#[doc(hidden)]
+pub fn digest(value: &impl hash::Hash) -> u64 {
+    hash::BuildHasher::hash_one(&rustc_hash::FxBuildHasher, value)
+}
+
 /// A protocol's safety properties, judged from what is durable and not from what nodes believe.
 ///
 /// One value watches a whole cluster. The simulator calls it after every step; the model checker

@@ -20,7 +20,6 @@ use consensus_core::{
     contract::replicated_log::{Event, Membership},
     log::{EntryKind, Run},
 };
-use core::hash::{Hash, Hasher};
 
 const AGREEMENT: usize = 0;
 const ONE_VALUE: usize = 1;
@@ -85,26 +84,11 @@ pub struct MultiPaxosInvariants {
     judged: [u64; 8],
 }
 
-/// Fowler–Noll–Vo: the same on every machine and in every release.
-struct Digest(u64);
-
-impl Hasher for Digest {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-}
-
 /// The entries of a run: slot and digest. The digest covers the value and the ballot that first proposed it.
 fn entries(run: &Run) -> impl Iterator<Item = (Index, u64)> + '_ {
     run.iter().enumerate().map(|(offset, payload)| {
-        let mut digest = Digest(0xcbf2_9ce4_8422_2325);
-        (run.kind(), run.epoch(), payload).hash(&mut digest);
-        (Index(run.first().0 + offset as u64), digest.finish())
+        let digest = consensus_core::digest(&(run.kind(), run.epoch(), payload));
+        (Index(run.first().0 + offset as u64), digest)
     })
 }
 

@@ -12,7 +12,6 @@ use consensus_core::{
     Boot, Epoch, Index, Invariants, NodeId, Violation, contract::replicated_log::Event, log::Run,
     majority,
 };
-use core::hash::{Hash, Hasher};
 
 const ELECTION_SAFETY: usize = 0;
 const LEADER_APPEND_ONLY: usize = 1;
@@ -63,26 +62,8 @@ impl Disk {
     }
 }
 
-/// Fowler–Noll–Vo: the same on every machine and in every release.
-#[derive(Default)]
-struct Digest(u64);
-
-impl Hasher for Digest {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 =
-                (self.0 ^ 0xcbf2_9ce4_8422_2325 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-}
-
 fn digest(run: &Run, payload: &[u8]) -> u64 {
-    let mut digest = Digest::default();
-    (run.kind(), payload).hash(&mut digest);
-    digest.finish()
+    consensus_core::digest(&(run.kind(), payload))
 }
 
 /// The entries of a run: place, digest, epoch before.

@@ -70,14 +70,20 @@ impl<P: Protocol> Inner<P> {
     /// Passes on records and timers. The caller takes messages and events, because it knows their receivers.
     fn hand_over<O: Protocol>(&mut self, names: &impl Naming<P, O>, outer: &mut Effects<O>) {
         let effects = &mut self.effects;
-        outer
-            .records
-            .extend(effects.records.drain(..).map(|record| names.record(record)));
+        // A node with shards comes here for each of them in every batch, and most have nothing.
+        if effects.has_records() {
+            let records = effects.records.drain(..);
+            outer
+                .records
+                .extend(records.map(|record| names.record(record)));
+        }
         outer.last = effects.last;
         outer.forced = outer.forced.max(effects.forced);
-        let timers = effects.timers.drain(..);
-        let timers = timers.map(|(timer, range)| (names.timer(timer), range));
-        outer.timers.extend(timers);
+        if effects.has_timers() {
+            let timers = effects.timers.drain(..);
+            let timers = timers.map(|(timer, range)| (names.timer(timer), range));
+            outer.timers.extend(timers);
+        }
         if let Some(before) = effects.release.take() {
             self.released = self.released.max(before);
         }
@@ -89,6 +95,9 @@ impl<P: Protocol> Inner<P> {
         outer: &mut Effects<O>,
         mut address: impl FnMut(NodeId, P::Message, &mut Vec<(NodeId, O::Message)>),
     ) {
+        if self.effects.early.is_empty() && self.effects.held.is_empty() {
+            return;
+        }
         let mut addressed = Vec::new();
         for (to, message, why) in self.effects.early.drain(..) {
             address(to, message, &mut addressed);
