@@ -120,8 +120,9 @@ impl Cutter {
 
     fn reserve(&mut self, whole: usize) {
         let here = self.partial.len() + self.arrived.len();
-        if self.partial.capacity() < here.min(whole) {
-            let ahead = whole.min(AHEAD * here);
+        let (room, ahead) = (self.partial.capacity(), whole.min(AHEAD * here));
+        // All of it as soon as that is allowed: later more would have to be moved.
+        if room < here.min(whole) || (room < whole && ahead == whole) {
             self.partial.reserve_exact(ahead - self.partial.len());
         }
     }
@@ -304,6 +305,18 @@ mod tests {
         let mut cutter = Cutter::new(100);
         cutter.add(Bytes::from_static(&[0, 0, 0, 0]));
         assert!(matches!(cutter.next(), Err(FrameError::Empty)));
+    }
+
+    #[test]
+    fn a_long_frame_has_all_its_room_before_much_of_it_would_be_moved() {
+        let mut cutter = Cutter::new(1 << 30);
+        cutter.add((64_u32 << 10).to_le_bytes().to_vec().into());
+        for _ in 0..2 {
+            assert!(matches!(cutter.next(), Ok(None)));
+            cutter.add(vec![7; 4000].into());
+        }
+        assert!(matches!(cutter.next(), Ok(None)));
+        assert_eq!(cutter.partial.capacity(), PREFIX + (64 << 10));
     }
 
     #[test]

@@ -482,6 +482,8 @@ impl Field for Run {
             wire::put_varint(payload.len() as u64, out);
         }
         let (from, to) = (self.start(self.skip), self.start(self.skip + self.count));
+        // With room for the fields after it: a buffer that fits exactly would be moved for their few bytes.
+        out.reserve(to - from + 32);
         out.extend_from_slice(&self.shared.payloads[from..to]);
     }
 

@@ -268,7 +268,8 @@ impl Tail {
         if more == 0 {
             return first;
         }
-        let mut all = Commands::default();
+        let others = self.runs.range(next..next + more).map(Run::payload_bytes);
+        let mut all = Commands::with_room(first.payload_bytes() + others.sum::<usize>());
         first.iter().for_each(|payload| all.push(payload));
         for run in self.runs.range(next..next + more) {
             run.iter().for_each(|payload| all.push(payload));

@@ -29,6 +29,8 @@ pub(in super::super) struct GroupBuffer {
     bytes: Vec<u8>,
     /// Large records, each with the place in `bytes` before which it stands.
     large: Vec<(usize, Vec<u8>)>,
+    /// Large buffers that came with small records. The next large ones would need fresh memory without them.
+    copied: Vec<Vec<u8>>,
     /// Of `bytes`, without padding.
     inline: usize,
     frames: u32,
@@ -68,6 +70,7 @@ impl GroupBuffer {
     pub(in super::super) fn start(&mut self, sealed: &[(GroupId, Lsn)]) {
         self.bytes.clear();
         self.large.clear();
+        self.copied.clear();
         self.bytes.resize(GROUP_FIXED, 0);
         for (group, lsn) in sealed {
             self.bytes.extend_from_slice(&group.0.to_le_bytes());
@@ -98,6 +101,9 @@ impl GroupBuffer {
         }
         if append.bytes.len() < LARGE {
             self.bytes.extend_from_slice(&append.bytes);
+            if append.bytes.capacity() >= LARGE {
+                self.copied.push(append.bytes);
+            }
         } else {
             self.large.push((self.bytes.len(), append.bytes));
         }
@@ -123,7 +129,8 @@ impl GroupBuffer {
     pub(in super::super) fn spent(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.bytes.clear();
         self.inline = 0;
-        self.large.drain(..).map(|(_, bytes)| bytes)
+        let large = self.large.drain(..).map(|(_, bytes)| bytes);
+        large.chain(self.copied.drain(..))
     }
 
     /// Fills in every checksum for this place. May be called again for another place.
