@@ -64,13 +64,17 @@ impl Load {
     }
 
     fn title(self) -> String {
-        let mut title = format!("{} clients", self.clients);
+        let mut title = match self.clients {
+            1 => "1 client".to_owned(),
+            clients => format!("{clients} clients"),
+        };
         if self.rate > 0 {
             title.push_str(&format!(", {} /s", self.rate));
         }
         match self.bytes {
             bytes if bytes < 1 << 10 => title.push_str(&format!(", {bytes} B")),
-            bytes => title.push_str(&format!(", {} KiB", bytes >> 10)),
+            bytes if bytes < 1 << 20 => title.push_str(&format!(", {} KiB", bytes >> 10)),
+            bytes => title.push_str(&format!(", {} MiB", bytes >> 20)),
         }
         title
     }
