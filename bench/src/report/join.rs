@@ -14,7 +14,8 @@ use super::{
 /// Before the number of the report, at the end of the place.
 const MARK: &str = ", report ";
 /// Flags of `cargo xtask cluster` that change figures, and that no field of a run has.
-const FLAGS: [&str; 7] = [
+const FLAGS: [&str; 8] = [
+    "--apply-apart",
     "--commit-delay",
     "--election-timeout",
     // A run names its faults, and not how long or how strong they were.
@@ -137,7 +138,10 @@ fn value(command: &str, flag: &str) -> String {
     let given = flags_of(first)
         .into_iter()
         .filter(|(name, _)| *name == flag);
-    let values = given.map(|(_, value)| value);
+    let values = given.map(|(_, value)| match value.is_empty() {
+        true => "given".to_owned(),
+        false => value,
+    });
     let values = values.reduce(|all, value| format!("{all} {value}"));
     values.unwrap_or_else(|| "not given".to_owned())
 }
@@ -262,6 +266,8 @@ mod tests {
     fn reports_with_other_flags_or_times_are_not_ranked_together() {
         let mut delayed = report(64);
         delayed.command.push_str(" --commit-delay=2ms");
+        let mut apart = report(64);
+        apart.command.push_str(" --apply-apart");
         let mut short = report(64);
         short.runs.iter_mut().for_each(|run| run.seconds = 2.0);
         let mut paused = report(64);
@@ -277,6 +283,7 @@ mod tests {
             ),
             (far, "place same host and nodes on db1"),
             (delayed, "--commit-delay not given and 2ms"),
+            (apart, "--apply-apart not given and given"),
             (short, "seconds measured 8 and 2"),
         ] {
             let mut joined = report(64);

@@ -101,6 +101,17 @@ pub(super) fn figures(
         None => {}
     }
     verdict.reasons.extend(seen.misplaced);
+    let timed_out = Counts {
+        failed: 0,
+        ..counts
+    };
+    if is_sound && plan.rate.is_none() && counts.done > 0 && overloaded(&timed_out).is_some() {
+        verdict.reasons.push(format!(
+            "timed out: {} operations beside {} that were done. Nodes go on with them, so the rate may be higher with a longer --timeout",
+            counts.timeouts,
+            counts.done
+        ));
+    }
     if let Some((asked, reached)) = missed.filter(|_| !is_sound) {
         verdict.reasons.push(format!(
             "rate: {reached:.0} of {asked:.0} operations a second came to an end: because of the faults, or of an overloaded system"
@@ -110,6 +121,10 @@ pub(super) fn figures(
         verdict.reasons.push(format!(
             "polling: each node stays awake for {poll:?} after a command, which counts as processor time"
         ));
+    }
+    if plan.apply_apart {
+        let note = "apart: nodes carry out commands on another task than that of the protocol";
+        verdict.reasons.push(note.into());
     }
     if let Some(delay) = plan.commit_delay {
         verdict.reasons.push(format!(
@@ -255,6 +270,20 @@ mod tests {
             _ => (ms, Outcome::Timeout, 1_000),
         });
         run_of(plan, operations, elections)
+    }
+
+    /// With values of 1 MiB a cluster did 3 operations a second, and 37 when its clients waited longer. Nothing said why.
+    #[test]
+    fn a_closed_loop_whose_clients_give_up_says_what_that_does_to_its_rate() {
+        let plan = plan("--warmup 0 --duration 2");
+        let note = |run: json::Run| {
+            let mut reasons = run.verdict.reasons.into_iter();
+            reasons.find(|reason| reason.starts_with("timed out: 750 operations beside 250 "))
+        };
+        assert!(note(overloaded_run(&plan, 0)).is_some());
+        let answered = (0..1_000).map(|ms| (ms, Outcome::Done, 1));
+        let reasons = run_of(&plan, answered, 0).verdict.reasons;
+        assert!(!reasons.concat().contains("timed out"), "{reasons:?}");
     }
 
     /// A run of operations that begin at a millisecond, end in some way, and take so many milliseconds.

@@ -33,6 +33,7 @@ pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[S
         monitor: None,
         workers: plan.workers(),
         idle_poll: plan.idle_poll.map(Into::into),
+        apply_apart: plan.apply_apart,
         commit_delay: plan.commit_delay.map(Into::into),
         joins: Joins::Founds,
         disk: None,

@@ -68,6 +68,8 @@ pub(crate) struct Plan {
     pub(crate) workers: usize,
     /// How long a node polls for more before it sleeps, if it does.
     pub(crate) idle_poll: Option<Duration>,
+    /// Whether commands are carried out apart from the protocol.
+    pub(crate) apply_apart: bool,
     /// How long operations wait for others.
     pub(crate) commit_delay: Option<Duration>,
     /// The faults and their moments.
@@ -284,6 +286,7 @@ pub(crate) fn plans(
             .filter(|_| has_election_timeout(name)),
         workers: flags.workers,
         idle_poll: flags.idle_poll,
+        apply_apart: flags.apply_apart,
         commit_delay: flags.commit_delay,
         faults: faults.clone(),
         check: flags.check || !faults.faults.is_empty(),

@@ -132,6 +132,11 @@ pub(crate) struct ClusterFlags {
     #[arg(long, value_name = "TIME", value_parser = value::span)]
     pub(crate) idle_poll: Option<Duration>,
 
+    /// Carry out commands on another task than that of the protocol, as a program's own state machine does by default.
+    /// Without it they share one, which is faster for a store that never waits
+    #[arg(long)]
+    pub(crate) apply_apart: bool,
+
     /// How long a node lets a client's operation wait for those of other clients, so that they share messages and
     /// syncs, such as `2ms`. Saves processor time at some hundred to some thousand operations a second
     #[arg(long, value_name = "TIME", value_parser = value::span)]

@@ -227,6 +227,7 @@ fn fixed(now: &Config, new: &Config) -> Vec<&'static str> {
         ("clients", now.clients == new.clients),
         ("workers", now.workers == new.workers),
         ("idle_poll", now.idle_poll == new.idle_poll),
+        ("apply_apart", now.apply_apart == new.apply_apart),
         ("link", now.link == new.link),
     ])
 }

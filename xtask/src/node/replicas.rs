@@ -57,7 +57,7 @@ impl<A: Runnable> Replicas<A> {
             settings.joins = config.joins != Joins::Founds;
             settings.protocol = protocol.clone();
             // As with one group, so that the two can be compared: the store computes and never waits, so it needs no
-            // task of its own.
+            // task of its own unless the file asks for one.
             settings.runtime = runtime::Options {
                 status_every: settings.runtime.status_every,
                 ..options.clone()

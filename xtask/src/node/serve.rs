@@ -176,6 +176,9 @@ fn settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<
     let mut runtime = runtime::Options::default();
     runtime.calls_open = config.calls_open.unwrap_or(runtime.calls_open);
     runtime.idle_poll = config.idle_poll.map_or(runtime.idle_poll, Into::into);
+    if config.apply_apart {
+        runtime.placement = runtime::Placement::Apart;
+    }
     let node = NodeId(config.node);
     let mut settings = Settings {
         listen: Some(config.listen),

@@ -32,6 +32,23 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
 }
 
 #[test]
+fn many_groups_whose_commands_are_carried_out_apart_are_linearizable() {
+    let folder = Folder::new("groups-apart");
+    let line = format!(
+        "cluster --algorithm raft --groups 7 --duration 1 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
+         --apply-apart --check --timeout 10000 --json --out {}",
+        folder.text()
+    );
+    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let run = &json["runs"][0];
+    assert_eq!(run["check"]["ok"], true, "{run}");
+    let notes = run["verdict"]["reasons"].to_string();
+    assert!(notes.contains("apart: "), "{notes}");
+}
+
+#[test]
 fn the_members_of_many_groups_change_under_load() {
     let folder = Folder::new("groups-members");
     let line = format!(

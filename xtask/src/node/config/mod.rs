@@ -38,6 +38,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 /// monitor = "127.0.0.1:9464"          # metrics, readiness and liveness over HTTP; left out, there are none
 /// workers = 0                         # threads beside the disk's; 0: one a core
 /// idle_poll = "1ms"                   # poll for more after each command; left out, the node sleeps at once
+/// apply_apart = true                  # commands are carried out beside the protocol; left out, on its task
 /// commit_delay = "2ms"                # calls wait so long for others, to share their costs; left out, they do not
 /// joins = "founds"                    # or "new", or { again = 1234 }: see `--rejoin`
 /// disk = "0e5f…"                      # written by `--format`: this node's disk; see `format`
@@ -112,6 +113,9 @@ pub(crate) struct Config {
     /// How long the node polls for more after a command before it sleeps. None: it sleeps at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) idle_poll: Option<Span>,
+    /// Whether commands are carried out [apart](consensus_core::runtime::Placement::Apart) from the protocol.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) apply_apart: bool,
     /// How long a call waits for those of other clients. None: it does not wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) commit_delay: Option<Span>,
