@@ -1,5 +1,7 @@
 //! The task that owns the protocol: takes everything that has come as one batch, steps the protocol,
-//! and carries out its effects.
+//! and [carries out its effects](finish).
+
+mod finish;
 
 use super::{
     applier::{ServiceChannel, ServiceRunner},
@@ -17,10 +19,7 @@ use super::{
     stretch::Stretch,
     transport::Transport,
 };
-use crate::{
-    Algorithm, Effects, Epoch, Gate, GroupId, Input, Lsn, NodeId, Time, Timers, Wire, rest,
-    storage::Append,
-};
+use crate::{Algorithm, Effects, Epoch, Gate, Input, Lsn, NodeId, Time, Timers, Wire};
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::{mem, pin::Pin, time::Duration};
 use std::sync::{
@@ -33,10 +32,6 @@ use tokio::{
     time::{Instant, Sleep, timeout},
 };
 
-/// One batch of events in this many is timed, when the service runs on this task.
-const SAMPLE: u64 = 16;
-/// A disk is given no more than this and one record at a time: groups that share it take turns with so much each.
-const APPEND_BYTES: usize = 2 << 20;
 /// An application that does not return keeps its node from its end no longer than this.
 const RETURNS_WITHIN: Duration = Duration::from_secs(10);
 
@@ -461,143 +456,5 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let count = self.options.batch - left;
         self.counters.messages_received.add(count as u64);
-    }
-
-    /// Ends a batch: messages leave, records go to the disk, events go to the application, the most urgent
-    /// first.
-    ///
-    /// Where tasks carry what leaves they get their turn in between, because a step that wakes another thread
-    /// delays all steps after it. A commit waits for the other nodes rather than for the own disk, so messages go
-    /// first; with nothing to write, they only announce a commit to other nodes, and the client has waited longer.
-    async fn finish(&mut self, now: Time) {
-        self.protocol.flush(now, &mut self.effects);
-        self.gate.admit(&mut self.effects, &mut self.outbound);
-        let yields = self.outbound.sends(now) && self.outbound.transport.is_carried();
-        if self.effects.has_records() {
-            self.outbound.flush(now);
-            if yields {
-                tokio::task::yield_now().await;
-            }
-            self.write(now);
-            self.tell(now);
-            self.worked = true;
-        } else {
-            let told = self.tell(now);
-            self.worked |= told;
-            if told && yields {
-                tokio::task::yield_now().await;
-            }
-            self.outbound.flush(now);
-        }
-        self.set_timers(now);
-        if let Some(before) = self.outbound.release.take() {
-            self.records
-                .disk
-                .release(self.records.reports.group(), before);
-        }
-        self.count();
-    }
-
-    /// Sets the timers that the batch asked for, as late as the round trips to the other nodes want.
-    fn set_timers(&mut self, now: Time) {
-        if self.effects.has_timers() && self.stretch.is_due(now) {
-            let measured = self.outbound.transport.round_trips();
-            if let Some(too_short) = self.stretch.measure(now, &measured) {
-                tracing::warn!("{too_short}");
-            }
-        }
-        for (timer, after) in self.effects.take_timers() {
-            let Some(range) = after else {
-                self.timers.cancel(timer);
-                continue;
-            };
-            let drawn = self.dice.span(&range);
-            let wait = match A::is_stretched(timer) {
-                // A look at a group at rest, and no time-out: neither links nor an operator's settings change it.
-                _ if range == rest::CHECK => drawn,
-                true => self.stretch.of(drawn),
-                false => self.stretch.of_period(drawn),
-            };
-            self.timers.set(timer, now + wait);
-        }
-        let is_awake = self.protocol.is_awake();
-        self.stretch.set_awake(is_awake);
-        self.counters.set_resting(!is_awake);
-    }
-
-    fn write(&mut self, now: Time) {
-        if !self.effects.has_records() {
-            return;
-        }
-        let group: GroupId = self.records.reports.group();
-        let (last, forced, records) = self.effects.take_records();
-        let first = Lsn(last.0 + 1 - records.len() as u64);
-        let keeps = self.records.disk.keeps();
-        let mut append = Append::in_buffer(group, first, self.records.disk.buffer());
-        self.counters.records.add(records.len() as u64);
-        for record in records {
-            if append.bytes.len() > APPEND_BYTES {
-                let buffer = self.records.disk.buffer();
-                let next = Append::in_buffer(group, append.last().next(), buffer);
-                self.records.append(mem::replace(&mut append, next));
-            }
-            append.push(|bytes| {
-                if keeps {
-                    record.encode(bytes);
-                }
-            });
-        }
-        // Only the last part is forced: the parts before it are written with it.
-        append.forced = forced;
-        if forced {
-            self.counters.forced_writes.add(1);
-            self.records.under_way.push_back((last, now));
-        }
-        self.records.append(append);
-        self.counters.record_bytes.set(self.records.bytes);
-    }
-
-    /// Passes the events of the batch to the application. Whether there were any.
-    fn tell(&mut self, now: Time) -> bool {
-        let events = &mut self.outbound.events;
-        let told = !events.is_empty();
-        self.told += events.len() as u64;
-        match &mut self.application {
-            Application::Together(runner) => {
-                let timed =
-                    !events.is_empty() && self.counters.batches.get().is_multiple_of(SAMPLE);
-                let since = timed.then(|| self.clock.now());
-                runner.handle_events(now, events, || false);
-                runner.answer();
-                self.requests.append(runner.requests());
-                if let Some(since) = since {
-                    self.counters.apply_count.add(1);
-                    self.counters.apply_ns.span(self.clock.now().since(since));
-                }
-            }
-            Application::Apart(channel, _) => {
-                let limit = self.options.events_waiting;
-                channel.tell(now, self.records.bytes, events, limit);
-            }
-        }
-        told
-    }
-
-    fn count(&self) {
-        let counters = &self.counters;
-        counters.batches.add(1);
-        counters.messages_sent.set(self.outbound.sent);
-        counters.messages_dropped.set(self.taken.dropped);
-        counters.bytes_received.set(self.taken.bytes);
-        // A disk that keeps nothing reports every batch, and never syncs.
-        if self.records.disk.keeps() {
-            counters.syncs.set(self.records.reports.count());
-        }
-        let backlog = self.records.disk.backlog() as u64;
-        counters.disk_backlog.set(backlog);
-        if let Application::Apart(channel, _) = &self.application {
-            let waiting = channel.waiting.load(SeqCst) as u64;
-            counters.events_waiting.set(waiting);
-        }
     }
 }
