@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio_postgres::{Config, NoTls};
 use twophase::postgres::{Discrepancy, Settings};
 
-const INSERT: &str = "INSERT INTO t VALUES (1)";
+pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 /// What is listed as unsettled, once there is something.
-async fn unsettled(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
+pub(crate) async fn unsettled(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
     until("something is listed", async || {
         let listed = participant.resource.watch().unsettled();
         let listed = listed.iter().map(|one| (one.transaction, one.why));
@@ -446,148 +446,6 @@ pub(crate) async fn what_the_first_release_left_in_doubt_is_not_asked_for_again(
     participant.resource.tell(recovered(2));
     participant.end(commit(2)).await;
     assert_eq!(participant.resource.watch().taken_over(), [t(2)]);
-}
-
-/// A copy without the last commits takes over: it commits again what it still has prepared, and lists the
-/// rest, also after a restart of the participant.
-pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
-    let mut server = Server::with_table().await;
-    let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
-    assert_eq!(participant.prepare(1, INSERT).await, YES);
-    assert_eq!(
-        participant.prepare(2, "INSERT INTO t VALUES (2)").await,
-        YES
-    );
-    participant.end(commit(1)).await;
-    server.save();
-    server.restart().await;
-    participant.end(commit(2)).await;
-    assert_eq!(
-        participant.prepare(3, "INSERT INTO t VALUES (3)").await,
-        YES
-    );
-    participant.end(commit(3)).await;
-    let state = participant.resource.checkpoint();
-    server.restore();
-    server.restart().await;
-
-    assert_eq!(unsettled(&participant).await, [(t(3), Discrepancy::Lost)]);
-    until("the second is committed again", async || {
-        (server.number("SELECT count(*) FROM t").await == 2).then_some(())
-    })
-    .await;
-    drop(participant);
-    let mut participant = Participant::start(server.config()).await;
-    participant.resource.restore(state);
-    assert_eq!(unsettled(&participant).await, [(t(3), Discrepancy::Lost)]);
-    assert!(participant.resource.settle(t(3), Outcome::Commit));
-    until("it is no longer listed", async || {
-        participant.resource.unsettled().is_empty().then_some(())
-    })
-    .await;
-}
-
-/// The tables are restored from a dump, while the server and the participant run.
-pub(crate) async fn a_restored_dump_is_noticed() {
-    let server = Server::with_table().await;
-    let mut settings = Settings::new(server.config(), ClusterId(7));
-    settings.sweep = Duration::from_millis(50);
-    let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
-    assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    let dump = "CREATE TABLE dump AS TABLE atomic_commit_outcome";
-    server.query(dump).await;
-    assert_eq!(participant.prepare(2, INSERT).await, YES);
-    participant.end(commit(2)).await;
-    let restore = "DROP TABLE atomic_commit_outcome; \
-                   CREATE TABLE atomic_commit_outcome (LIKE dump, PRIMARY KEY (name)); \
-                   ALTER TABLE atomic_commit_outcome ALTER decided SET DEFAULT clock_timestamp(); \
-                   INSERT INTO atomic_commit_outcome TABLE dump";
-    server.query(restore).await;
-    assert_eq!(unsettled(&participant).await, [(t(2), Discrepancy::Lost)]);
-}
-
-/// The backup has the tables of the work and not that of the proofs. The commits that the log repeats are missing then,
-/// and none of the first release's, which had no proofs. Nor are those that a later release has logged without a word
-/// about their proof.
-pub(crate) async fn a_backup_without_proofs_is_noticed() {
-    let server = Server::with_table().await;
-    let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
-    let state = participant.resource.checkpoint();
-    assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    let redo = participant.redo.clone();
-    drop(participant);
-    for (state, redo) in [(None, redo), (Some(state), Bytes::new())] {
-        let restore = "DROP TABLE atomic_commit_outcome; TRUNCATE t";
-        server.query(restore).await;
-        let mut participant = Participant::start(server.config()).await;
-        if let Some(state) = state {
-            participant.resource.restore(state);
-        }
-        let transaction = t(1);
-        participant
-            .resource
-            .tell(Event::Commit { transaction, redo });
-        assert_eq!(
-            unsettled(&participant).await,
-            [(t(1), Discrepancy::Missing)]
-        );
-        assert_eq!(participant.resource.watch().taken_over(), []);
-    }
-}
-
-/// A database that is moved to another server has another number there, which is part of the names of a
-/// participant without a node.
-pub(crate) async fn a_moved_database_keeps_its_commits() {
-    let mut server = Server::with_table().await;
-    let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
-    assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    drop(participant);
-    until("nobody uses the database", async || {
-        let others = "SELECT count(*) FROM pg_stat_activity \
-                      WHERE datname = current_database() AND pid <> pg_backend_pid()";
-        (server.number(others).await == 0).then_some(())
-    })
-    .await;
-    let copy = "CREATE DATABASE moved TEMPLATE postgres";
-    server.query(copy).await;
-    let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
-    // The copy was made too early for these.
-    for sequence in [2, 3] {
-        assert_eq!(participant.prepare(sequence, INSERT).await, YES);
-        participant.end(commit(sequence)).await;
-    }
-    let state = participant.resource.checkpoint();
-    drop(participant);
-    server.kill();
-    server.restart().await;
-
-    let mut config = server.config();
-    config.dbname("moved");
-    let mut participant = Participant::start(config).await;
-    assert_eq!(participant.found().await, []);
-    // Its log repeats the last commits.
-    participant.end(commit(1)).await;
-    participant.resource.tell(commit(3));
-    assert_eq!(
-        unsettled(&participant).await,
-        [(t(3), Discrepancy::Missing)]
-    );
-    assert_eq!(participant.resource.watch().taken_over(), []);
-    participant.resource.restore(state);
-    let lost = until("the second is listed", async || {
-        let listed = unsettled(&participant).await;
-        (listed.len() > 1).then_some(listed)
-    });
-    let missing = lost.await.into_iter().map(|(transaction, _)| transaction);
-    assert_eq!(missing.collect::<Vec<_>>(), [t(2), t(3)]);
 }
 
 /// The same transaction is asked for again while it is still being rolled back: the rollback must not meet what
