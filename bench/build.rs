@@ -1,9 +1,14 @@
 //! Passes the name of the Cargo profile and the compiler's version to the crate, for reports.
+//! Sets `cfg(shares_generics)` as `consensus-node-core` does, for `ready_made`.
 
 use std::{env, path::PathBuf, process::Command};
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-check-cfg=cfg(shares_generics)");
+    if !matches!(env::var("OPT_LEVEL").as_deref(), Ok("2" | "3")) {
+        println!("cargo::rustc-cfg=shares_generics");
+    }
     // Cargo has no variable for it, but the profile names the folder: `…/PROFILE/build/…`.
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     let names: Vec<_> = out.iter().map(|name| name.to_string_lossy()).collect();

@@ -2,9 +2,11 @@
 //! own through [`Registry`].
 
 use crate::harness::{AtomicCommitLoad, Load, LogLoad, RegisterLoad};
-use crate::replicated::{OverRaft, OverShards};
-use consensus_core::{Algorithm, NodeId, replicated, runtime::Runnable, sharded};
-use std::time::Duration;
+use consensus_core::{Algorithm, runtime::Runnable};
+use consensus_node_core::{placement, registry};
+use std::marker::PhantomData;
+
+pub use placement::{Coordinator, LogChoices, PlacedVisitor, has_election_timeout};
 
 /// An action for every algorithm, or for the one with a given name.
 pub trait Visitor {
@@ -94,72 +96,13 @@ macro_rules! algorithms {
     };
 }
 
-// One line an algorithm.
+// The same algorithms as `registry::Shipped`, each with its load.
 algorithms! {
     paxos::Paxos, RegisterLoad;
     multipaxos::MultiPaxos, LogLoad;
     raft::Raft, LogLoad;
     twophase::TwoPhase, AtomicCommitLoad;
     threephase::ThreePhase, AtomicCommitLoad;
-}
-
-/// Where the coordinator of an atomic commitment runs. A run's figures include its costs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Coordinator {
-    /// At node 1, which is a participant too.
-    #[default]
-    Together,
-    /// At a node of its own, after the participants.
-    Apart,
-    /// At nodes of its own, after the participants, on the Raft group that they form.
-    Replicated,
-}
-
-impl Coordinator {
-    /// Nodes besides the participants.
-    #[must_use]
-    pub const fn nodes(self) -> u16 {
-        match self {
-            Self::Together => 0,
-            Self::Apart => 1,
-            Self::Replicated => 3,
-        }
-    }
-
-    /// Its name on command lines and in reports.
-    #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Together => "together",
-            Self::Apart => "apart",
-            Self::Replicated => "replicated",
-        }
-    }
-}
-
-/// An action for an algorithm together with the options that place its coordinator.
-pub trait PlacedVisitor {
-    /// Acts on `A`.
-    fn visit<A: Runnable>(&mut self, options: A::Options);
-}
-
-/// Options of a replicated log that the operator chooses; the rest have their defaults.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
-pub struct LogChoices {
-    /// Bytes of commands between two snapshots; zero: never.
-    pub snapshot_bytes: usize,
-    /// The shortest election timeout. None: the default, which follows the round trip.
-    pub election_timeout: Option<Duration>,
-    /// Of two-phase commit: so many shards take part in transactions, each a Raft group on all nodes. None: the nodes
-    /// themselves take part.
-    pub shards: Option<u16>,
-}
-
-/// Whether [`LogChoices::election_timeout`] applies to the algorithm of this name.
-#[must_use]
-pub fn has_election_timeout(name: &str) -> bool {
-    [raft::Raft::NAME, multipaxos::MultiPaxos::NAME].contains(&name)
 }
 
 /// As [`placed_with`], with a snapshot every `snapshot_bytes` of commands.
@@ -170,10 +113,8 @@ pub fn placed<R: Registry>(
     snapshot_bytes: usize,
     visitor: &mut impl PlacedVisitor,
 ) -> bool {
-    let choices = LogChoices {
-        snapshot_bytes,
-        ..LogChoices::default()
-    };
+    let mut choices = LogChoices::default();
+    choices.snapshot_bytes = snapshot_bytes;
     placed_with::<R>(name, coordinator, participants, choices, visitor)
 }
 
@@ -186,71 +127,40 @@ pub fn placed_with<R: Registry>(
     choices: LogChoices,
     visitor: &mut impl PlacedVisitor,
 ) -> bool {
-    struct Plain<'a, V>(&'a mut V);
-    impl<V: PlacedVisitor> Visitor for Plain<'_, V> {
-        fn visit<A: Runnable, L: Load<A>>(&mut self) {
-            self.0.visit::<A>(A::Options::default());
-        }
+    placement::placed_with::<Served<R>>(name, coordinator, participants, choices, visitor)
+}
+
+/// The algorithms of `R` without their loads, as the commands of `consensus-node` take them.
+#[derive(Debug)]
+pub struct Served<R>(PhantomData<R>);
+
+impl<R: Registry> registry::Registry for Served<R> {
+    fn each(visitor: &mut impl registry::Visitor) {
+        R::each(&mut WithoutLoad(visitor));
     }
-    let LogChoices {
-        snapshot_bytes,
-        election_timeout,
-        shards,
-    } = choices;
-    let after = Some(NodeId(participants + 1));
-    match (name, coordinator) {
-        (<raft::Raft as Algorithm>::NAME, Coordinator::Together) => {
-            let options = raft::Options {
-                snapshot_bytes,
-                ..Default::default()
-            };
-            visitor.visit::<raft::Raft>(match election_timeout {
-                Some(shortest) => options.with_election_timeout(shortest),
-                None => options,
-            })
-        }
-        (<multipaxos::MultiPaxos as Algorithm>::NAME, Coordinator::Together) => {
-            let options = multipaxos::Options {
-                snapshot_bytes,
-                ..Default::default()
-            };
-            visitor.visit::<multipaxos::MultiPaxos>(match election_timeout {
-                Some(shortest) => options.with_election_timeout(shortest),
-                None => options,
-            })
-        }
-        ("twophase", Coordinator::Together) if shards.is_some() => {
-            let group = raft::Options::default();
-            visitor.visit::<OverShards>(sharded::Options {
-                shards: shards.unwrap_or_default(),
-                group: match election_timeout {
-                    Some(shortest) => group.with_election_timeout(shortest),
-                    None => group,
-                },
-                ..Default::default()
-            })
-        }
-        (_, Coordinator::Together) => return R::named(name, &mut Plain(visitor)),
-        // Each transaction is coordinated by a shard.
-        _ if shards.is_some() => return false,
-        ("twophase", Coordinator::Apart) => {
-            visitor.visit::<twophase::TwoPhase>(twophase::Options {
-                coordinator: after,
-                ..Default::default()
-            })
-        }
-        ("twophase", Coordinator::Replicated) => visitor.visit::<OverRaft>(replicated::Options {
-            replicas: Some(usize::from(coordinator.nodes())),
-            ..Default::default()
-        }),
-        _ => return false,
+
+    fn names() -> Vec<&'static str> {
+        R::names()
     }
-    true
+
+    fn named(name: &str, visitor: &mut impl registry::Visitor) -> bool {
+        R::named(name, &mut WithoutLoad(visitor))
+    }
+}
+
+struct WithoutLoad<'a, V>(&'a mut V);
+
+impl<V: registry::Visitor> Visitor for WithoutLoad<'_, V> {
+    fn visit<A: Runnable, L: Load<A>>(&mut self) {
+        self.0.visit::<A>();
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replicated::OverShards;
+    use consensus_core::NodeId;
 
     #[derive(Default)]
     struct Seen(Vec<&'static str>);
@@ -298,10 +208,8 @@ mod tests {
             }
         }
         let mut names = Names(Vec::new());
-        let choices = LogChoices {
-            shards: Some(4),
-            ..LogChoices::default()
-        };
+        let mut choices = LogChoices::default();
+        choices.shards = Some(4);
         for coordinator in [
             Coordinator::Together,
             Coordinator::Apart,
@@ -319,6 +227,7 @@ mod tests {
         each(&mut seen);
         assert_eq!(seen.0, NAMES);
         assert_eq!(Shipped::names(), NAMES);
+        assert_eq!(<registry::Shipped as registry::Registry>::names(), NAMES);
         for name in NAMES {
             let mut seen = Seen::default();
             assert!(Shipped::named(name, &mut seen));

@@ -9,7 +9,7 @@
 //! | [`report`] | `report.json`, its schema |
 //! | [`baseline`] | baselines to compare them with |
 //! | [`harness`] | runs a protocol in memory, in one process, in virtual time |
-//! | [`ready_made`] | nodes and simulator of all algorithms, compiled once for programs above |
+//! | [`ready_made`] | the simulator for all algorithms, compiled once for `xtask` |
 //! | [`cost`] | the cost of a commit, counted exactly |
 //! | [`planet`] | measured round-trip times between regions |
 //! | [`verdict`] | whether a run's figures may be used |
@@ -32,12 +32,14 @@ pub mod load;
 pub mod planet;
 pub mod ready_made;
 pub mod recorder;
-pub mod replicated;
 pub mod report;
 pub mod statistics;
 pub mod verdict;
 pub mod workload;
 pub mod zipf;
+
+#[doc(inline)]
+pub use consensus_node_core::replicated;
 
 /// The samples in the READMEs of all crates compile.
 #[cfg(doctest)]

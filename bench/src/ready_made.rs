@@ -1,38 +1,12 @@
-//! What nodes and the simulator run for every operation, compiled here for each algorithm of this repository.
+//! The simulator, compiled here for each algorithm of this repository.
 //!
-//! `xtask` consists of commands that run once, and is built without optimisation, in a quarter of the time. The compiler
-//! takes instances of generic functions from crates below, if it finds them there. So nodes that `xtask` starts through
-//! [`start`] and [`start_replica`] are as fast as if all of it were optimised.
+//! `xtask` is built without optimisation and links these instances in place of its own.
+//! [`consensus_node_core::compiled`] does the same for nodes, and explains how.
 
 use crate::replicated::OverShards;
-use consensus_core::{Contract, runtime::Runnable, sharded, sim};
-use net_quic::node::{self, Host, ReplicaSettings, RunningNode, Settings, StartError};
-use std::pin::Pin;
+use consensus_core::{runtime::Runnable, sharded, sim};
 
-/// The start of a node.
-pub type Starting<'a, A> = Pin<Box<dyn Future<Output = Result<RunningNode<A>, StartError>> + 'a>>;
-
-/// As [`node::start`].
-#[inline(never)]
-pub fn start<A: Runnable>(settings: Settings<A>) -> Starting<'static, A> {
-    Box::pin(node::start(settings))
-}
-
-/// Whether `xtask` starts several groups of an algorithm on a node. In a constant condition it spares the compiler the hosts of
-/// all others.
-#[must_use]
-pub const fn is_hosted<A: Runnable>() -> bool {
-    matches!(A::CONTRACT, Contract::ReplicatedLog)
-}
-
-/// As [`Host::start_service`] with the service of the test harnesses.
-#[inline(never)]
-pub fn start_replica<A: Runnable>(host: &Host, settings: ReplicaSettings<A>) -> Starting<'_, A> {
-    let service = |options: &_, members: &_, node, boot| {
-        Box::new(A::service(options, members, node, boot)) as Box<_>
-    };
-    Box::pin(host.start_service(settings, service))
-}
+pub use consensus_node_core::compiled::{Starting, is_hosted, start, start_replica};
 
 /// As [`sim::run`].
 #[inline(never)]
@@ -109,7 +83,7 @@ pub fn simulate_operated_shards(
     sim::run_with_operator(seed, settings, run)
 }
 
-/// The instances. Only `xtask` needs them: they would take others, such as `cargo bench`, a minute.
+/// The instances. Only `xtask` needs them: they would take other programs a minute.
 #[cfg(all(feature = "ready-made", not(test)))]
 mod instances {
     use super::*;
@@ -124,9 +98,7 @@ mod instances {
 
     impl PlacedVisitor for Compile {
         fn visit<A: Runnable>(&mut self, _: A::Options) {
-            black_box(start::<A> as fn(_) -> _);
             if const { is_hosted::<A>() } {
-                black_box(start_replica::<A> as fn(&Host, ReplicaSettings<A>) -> Starting<'_, A>);
                 black_box(simulate_groups::<A> as fn(_, &_, _) -> _);
             }
             black_box(simulate::<A> as fn(_, &_) -> _);
@@ -143,9 +115,12 @@ mod instances {
 
     /// Names them all. Never called.
     pub fn compile() {
-        Shipped::each(&mut Compile);
-        PlacedVisitor::visit::<OverRaft>(&mut Compile, Default::default());
-        PlacedVisitor::visit::<OverShards>(&mut Compile, Default::default());
+        // Above `opt-level = 1` no other crate could link them: see `build.rs`.
+        if const { cfg!(shares_generics) } {
+            Shipped::each(&mut Compile);
+            PlacedVisitor::visit::<OverRaft>(&mut Compile, Default::default());
+            PlacedVisitor::visit::<OverShards>(&mut Compile, Default::default());
+        }
     }
 }
 #[cfg(all(feature = "ready-made", not(test)))]

@@ -95,7 +95,7 @@ spec:
               mv node.toml.new node.toml
               # `--rejoin` formats the disk that it replaces. Formatting a lost volume is safe: a node on a blank disk serves only
               # after all other nodes have confirmed that disk, and a node that has kept its volume never does.
-              [ -e rejoining ] || xtask node --format --config node.toml
+              [ -e rejoining ] || consensus-node node --format --config node.toml
           volumeMounts: &mounts
             - { name: data, mountPath: /var/lib/consensus }
             - { name: cluster, mountPath: /etc/consensus, readOnly: true }
@@ -120,7 +120,7 @@ spec:
               fi
               if [ -e rejoining ] && [ "$disk" != "$(cat rejoining)" ]; then rm rejoining; fi
               if [ -e rejoining ]; then set -- --rejoin operator; fi
-              exec xtask node --config node.toml "$@"
+              exec consensus-node node --config node.toml "$@"
           ports:
             - { name: quic, containerPort: 4700, protocol: UDP }
             - { name: monitor, containerPort: 9464, protocol: TCP }

@@ -21,32 +21,25 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod algorithms;
-mod certs;
 mod cluster;
 mod compare;
-mod exit_status;
 mod flags;
-mod interrupt;
-mod node;
-mod operate;
-mod output;
+mod harness;
 mod peers;
 mod playground;
 mod proc;
-mod progress;
-mod quoted;
 mod report;
 mod reproduce;
 mod scenario;
 mod sim;
 mod study;
-mod supervised;
-mod terminal;
 mod variant;
-mod wal;
 
 use algorithms::Catalogue;
-use bench::algorithms::Registry;
+use bench::algorithms::{Registry, Served};
+use consensus_node::{
+    certs, exit_status, interrupt, node, operate, output, program, progress, quoted, supervised,
+};
 use flags::Command;
 use std::process::ExitCode;
 
@@ -62,11 +55,12 @@ pub fn run_shipped() -> ExitCode {
 /// of this repository.
 #[must_use]
 pub fn run<R: Registry>() -> ExitCode {
+    program::embed("cargo xtask", &harness::Benchmarks);
     let _default_actions = match interrupt::emulate_default_actions() {
         Ok(runtime) => runtime,
         Err(error) => return exit_status::status(Err(error)),
     };
-    let arguments = match flags::parse() {
+    let arguments = match consensus_node::flags::parse::<flags::Arguments>() {
         Ok(arguments) => arguments,
         Err(status) => return status,
     };
@@ -74,16 +68,7 @@ pub fn run<R: Registry>() -> ExitCode {
         Command::Cluster(flags) => cluster::command(&flags, Catalogue::of::<R>()),
         Command::Load { directory } => cluster::generate_load(&directory),
         Command::Study(flags) => study::command(&flags, Catalogue::of::<R>()),
-        Command::Node(flags) => node::run::<R>(&flags),
-        Command::Certs(flags) => certs::run(&flags),
-        Command::Found(flags) => operate::found::<R>(&flags),
-        Command::Inspect(flags) => operate::inspect(&flags),
-        Command::Kv(flags) => operate::kv(&flags),
-        Command::Members(flags) => operate::members(&flags),
-        Command::Backup(flags) => operate::backup(&flags),
-        Command::Restore(flags) => operate::restore::<R>(&flags),
-        Command::Recover(flags) => operate::recover::<R>(&flags),
-        Command::Transactions(flags) => operate::transactions(&flags),
+        Command::Server(command) => consensus_node::execute::<Served<R>>(&command),
         Command::Sim(flags) => sim::command::<R>(&flags),
         Command::Scenario(flags) => scenario::run(&flags),
         Command::Playground(flags) => playground::run(&flags),
@@ -91,6 +76,5 @@ pub fn run<R: Registry>() -> ExitCode {
         Command::Report(flags) => report::run::<R>(&flags),
         Command::Compare(flags) => compare::run(&flags),
         Command::Peers(flags) => peers::run(&flags, Catalogue::of::<R>()),
-        Command::Wal(flags) => wal::run::<R>(&flags),
     })
 }

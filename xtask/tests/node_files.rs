@@ -1,7 +1,11 @@
 //! A node's files as an operator handles them: configuration, data folder, certificates.
 #![allow(clippy::unwrap_used)]
 
+#[path = "support/program.rs"]
+mod program;
+
 use net_quic::processes::free_addresses;
+use program::program;
 use std::{
     fs,
     net::{TcpListener, UdpSocket},
@@ -63,7 +67,7 @@ impl Cluster {
     }
 
     fn run(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+        let mut command = Command::new(program());
         command.args(words).current_dir(&self.0).output().unwrap()
     }
 
@@ -188,7 +192,7 @@ fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start(
     cluster.done(&[&node[..], &["--format"]].concat());
     let said = cluster.refused(&check);
     assert!(said.contains(&shared) && said.contains("removed"), "{said}");
-    let mut start = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut start = Command::new(program());
     let mut node = start.args(node).current_dir(&cluster.0).spawn().unwrap();
     let log = cluster.file("data-1/0000000000000001.wal");
     until(&mut node, "it has a log", || log.exists());
@@ -271,7 +275,7 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
     let before = names.map(read);
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let mut renew = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut renew = Command::new(program());
     renew.args(["certs", "certs", "--renew"]).stdout(writer);
     assert!(renew.current_dir(&cluster.0).status().unwrap().success());
     for (name, before) in names.into_iter().zip(before) {
@@ -285,7 +289,7 @@ fn a_cluster_is_founded_whoever_reads_the_output() {
     let cluster = Cluster::new("found-unread");
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let mut found = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut found = Command::new(program());
     found.args([
         "found",
         "new/",
@@ -316,7 +320,7 @@ fn commands_to_paste_are_quoted() {
 #[test]
 fn a_slip_in_the_log_filter_is_named_and_stops_no_node() {
     let cluster = Cluster::new("log-filter");
-    let mut format = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut format = Command::new(program());
     format.args(["node", "--config", "1.toml", "--format"]);
     let output = format
         .env("RUST_LOG", "raft=verbose")
@@ -342,7 +346,7 @@ fn an_algorithm_is_founded_by_its_usual_name() {
 fn the_folder_of_a_node_that_runs_is_not_replaced() {
     let cluster = Cluster::new("rejoin-running");
     cluster.done(&["node", "--config", "1.toml", "--format"]);
-    let mut node = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut node = Command::new(program());
     node.args(["node", "--config", "1.toml"]);
     let mut node = node.current_dir(&cluster.0).spawn().unwrap();
     let log = cluster.file("data-1/0000000000000001.wal");
@@ -455,7 +459,7 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_folder() {
     cluster.done(&["found", "b", "--at", &at]);
     let config = ["node", "--config", "a/node-1.toml"];
     cluster.done(&[&config[..], &["--format"]].concat());
-    let mut node = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut node = Command::new(program());
     let mut node = node.args(config).current_dir(&cluster.0).spawn().unwrap();
     let file = cluster.file("a/data-1/founding");
     let read = || fs::read_to_string(&file).unwrap_or_default();

@@ -1,8 +1,12 @@
 //! Certificates of running nodes are renewed: real processes, real files, SIGHUP.
 
+#[path = "support/program.rs"]
+mod program;
+
 use bytes::Bytes;
 use consensus_core::{ClientId, ClusterId, NodeId, Sequence, kv};
 use net_quic::{CallError, Client, ClusterCa, Identity, Limits, Role, processes::free_addresses};
+use program::program;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeMap,
@@ -43,7 +47,7 @@ impl Drop for Nodes {
 }
 
 fn xtask() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let mut command = Command::new(program());
     command.env_remove("RUST_LOG").stderr(Stdio::null());
     command
 }

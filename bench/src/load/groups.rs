@@ -2,7 +2,8 @@
 
 use super::{client::Question, router::Router};
 use crate::recorder::Kind;
-use consensus_core::{GroupId, NodeId, kv::Operation, sharded::store::shard_of};
+use consensus_core::{GroupId, NodeId, kv::Operation};
+use consensus_node_core::routing::{group_ids, place_of};
 
 /// A group's replica on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -189,18 +190,6 @@ impl Groups {
     pub fn serving(&self, part: usize) -> usize {
         part % self.count()
     }
-}
-
-/// The ids of so many groups.
-pub fn group_ids(groups: u32) -> impl Iterator<Item = GroupId> {
-    let first = u32::from(groups > 1);
-    (first..first.saturating_add(groups)).map(GroupId)
-}
-
-/// The place among so many groups of the one that has a key.
-pub fn place_of(key: &[u8], groups: usize) -> usize {
-    let groups = u16::try_from(groups).unwrap_or(u16::MAX);
-    usize::from(shard_of(key, groups).0) - 1
 }
 
 #[cfg(test)]

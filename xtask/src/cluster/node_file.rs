@@ -63,32 +63,30 @@ pub(super) fn write(config: &Config, folder: &Path) -> anyhow::Result<PathBuf> {
     Ok(file)
 }
 
-impl Config {
-    /// Adapts the configuration to another machine, where this node listens at `address` and all files are in
-    /// one folder. Returns the names of the files that are needed there, including the configuration.
-    pub(super) fn travels(&mut self, address: IpAddr) -> Vec<String> {
-        let name = |path: &mut PathBuf| {
-            let name = path.file_name().unwrap_or_default().to_owned();
-            *path = PathBuf::from(&name);
-            name.to_string_lossy().into_owned()
-        };
-        name(&mut self.data);
-        let identity = &mut self.identity;
-        let mut files = vec![format!("node-{}.toml", self.node)];
-        files.extend(
-            [
-                &mut identity.certificate,
-                &mut identity.key,
-                &mut identity.authority,
-            ]
-            .map(name),
-        );
-        self.listen.set_ip(address);
-        if let Some(supervisor) = &mut self.supervisor {
-            supervisor.process = 0;
-        }
-        files
+/// Adapts a configuration to another machine, where this node listens at `address` and all files are in
+/// one folder. Returns the names of the files that are needed there, including the configuration.
+pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<String> {
+    let name = |path: &mut PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_owned();
+        *path = PathBuf::from(&name);
+        name.to_string_lossy().into_owned()
+    };
+    name(&mut config.data);
+    let identity = &mut config.identity;
+    let mut files = vec![format!("node-{}.toml", config.node)];
+    files.extend(
+        [
+            &mut identity.certificate,
+            &mut identity.key,
+            &mut identity.authority,
+        ]
+        .map(name),
+    );
+    config.listen.set_ip(address);
+    if let Some(supervisor) = &mut config.supervisor {
+        supervisor.process = 0;
     }
+    files
 }
 
 /// The data folder of a node.

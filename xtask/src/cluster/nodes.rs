@@ -10,7 +10,7 @@ use super::{
     costs::{Costs, Counters},
     folder::Folder,
     hosts::{Host, Hosts},
-    node_file::{config, data, write},
+    node_file::{adapt_to_machine, config, data, write},
     plan::Plan,
     program,
 };
@@ -151,7 +151,7 @@ impl Nodes {
             let file = write(&config, folder)?;
             return Child::start(node.0, program::again()?, &file, &log);
         };
-        let files = config.travels(host.address());
+        let files = adapt_to_machine(&mut config, host.address());
         write(&config, folder)?;
         host.send(&self.name, folder, &files).await?;
         if format.is_some() {

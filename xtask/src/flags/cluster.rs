@@ -1,8 +1,7 @@
 //! The flags of `cargo xtask cluster`.
 
-use super::value;
-use clap::{Args, FromArgMatches as _, ValueEnum};
-use serde::{Deserialize, Serialize};
+use super::{Coordinator, Durability, value};
+use clap::{Args, FromArgMatches as _};
 use std::{path::PathBuf, time::Duration};
 
 /// Starts real node processes, puts them under load, measures, and compares.
@@ -216,38 +215,4 @@ impl ClusterFlags {
             .try_get_matches_from(name.chain(line.split_whitespace()))?;
         Self::from_arg_matches(&matches)
     }
-}
-
-/// Where the coordinator of two-phase commit runs.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize, Default, Debug)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Coordinator {
-    /// At node 1, a participant.
-    #[default]
-    Together,
-    /// At a node of its own.
-    Apart,
-    /// At three nodes of its own, which agree on its log.
-    Replicated,
-}
-
-impl From<Coordinator> for bench::algorithms::Coordinator {
-    fn from(coordinator: Coordinator) -> Self {
-        match coordinator {
-            Coordinator::Together => Self::Together,
-            Coordinator::Apart => Self::Apart,
-            Coordinator::Replicated => Self::Replicated,
-        }
-    }
-}
-
-/// Whether an acknowledged operation is on disk.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize, Default, Debug)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Durability {
-    /// On disk, by `fdatasync`.
-    #[default]
-    Fsync,
-    /// In memory; lost with the process.
-    Memory,
 }

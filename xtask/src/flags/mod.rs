@@ -1,22 +1,16 @@
 //! The command line. Only commands that exist are listed.
 
 mod cluster;
-mod operate;
 mod sim;
 mod study;
-pub(crate) mod value;
 
-pub(crate) use cluster::{ClusterFlags, Coordinator, Durability};
-pub(crate) use operate::{
-    BackupFlags, FoundFlags, InspectFlags, KvFlags, MembersFlags, MovedNode, NodeAt, Nodes, Reach,
-    RecoverFlags, RestoreFlags, Settlement, TransactionsFlags,
-};
+pub(crate) use cluster::ClusterFlags;
+pub(crate) use consensus_node::flags::{Coordinator, Durability, value};
 pub(crate) use sim::SimFlags;
 pub(crate) use study::{Study, StudyFlags};
 
-use crate::exit_status::REFUSED;
-use clap::{Args, Parser, Subcommand, error::ErrorKind};
-use std::{ffi::OsString, path::PathBuf, process::ExitCode};
+use clap::{Args, Parser, Subcommand};
+use std::path::PathBuf;
 
 /// Agreement protocols: run, measure and inspect them, and inject faults.
 #[derive(Parser, Debug)]
@@ -36,16 +30,8 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     Cluster(Box<ClusterFlags>),
     Study(StudyFlags),
-    Node(NodeFlags),
-    Certs(CertsFlags),
-    Found(FoundFlags),
-    Inspect(InspectFlags),
-    Kv(KvFlags),
-    Members(MembersFlags),
-    Backup(BackupFlags),
-    Restore(RestoreFlags),
-    Recover(RecoverFlags),
-    Transactions(TransactionsFlags),
+    #[command(flatten)]
+    Server(consensus_node::flags::Command),
     Sim(SimFlags),
     Scenario(ScenarioFlags),
     Playground(PlaygroundFlags),
@@ -53,76 +39,12 @@ pub(crate) enum Command {
     Report(ReportFlags),
     Compare(CompareFlags),
     Peers(PeersFlags),
-    Wal(WalFlags),
     /// Generates the load of one site for `cluster --hosts`, which starts it
     #[command(hide = true)]
     Load {
         /// The directory with the clients' certificate
         directory: PathBuf,
     },
-}
-
-/// Runs one node in the foreground, until SIGTERM.
-///
-/// `cluster` starts its nodes with this command, and so does a service manager or a container.
-/// Exit status: 0 after SIGTERM and a clean drain; 1 when the node failed; 2 when it cannot start, or
-/// `--check` found a problem.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct NodeFlags {
-    /// The node's configuration
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
-
-    /// Format the data folder if it has not been formatted yet, and end. A node never starts on an
-    /// unformatted folder, so that a blank disk cannot vote in place of the lost one
-    #[arg(long)]
-    pub(crate) format: bool,
-
-    /// Check whether the node would start with this configuration, and end; nothing is started or written.
-    /// Every problem is a line of its own
-    #[arg(long, conflicts_with_all = ["format", "rejoin"])]
-    pub(crate) check: bool,
-
-    /// The node's disk is lost or damaged: rename the data folder, format a new one, have the group (raft or
-    /// multipaxos) readmit the node as a learner, start, and vote once it has caught up. DIR holds an
-    /// operator's certificate, as `certs` writes it
-    #[arg(long, value_name = "DIR", conflicts_with = "format")]
-    pub(crate) rejoin: Option<PathBuf>,
-}
-
-/// Makes a cluster authority, and certificates for its nodes and a client.
-///
-/// Exit status: 0; 2 when they cannot be made.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct CertsFlags {
-    /// Where to write them; created if needed, and must not hold certificates yet
-    #[arg(value_name = "DIR")]
-    pub(crate) directory: PathBuf,
-
-    /// Nodes, numbered from 1
-    #[arg(long, value_name = "N", default_value_t = 3,
-          value_parser = clap::value_parser!(u16).range(1..=1000))]
-    pub(crate) nodes: u16,
-
-    /// Days until they expire
-    #[arg(long, value_name = "DAYS", default_value_t = 90,
-          value_parser = value::days)]
-    pub(crate) days: u32,
-
-    /// DIR holds the authority: renew all certificates there, for the same keys. A node reads its certificate when it
-    /// starts; while it runs, `node` reads it on SIGHUP, and a program with a `ClusterDir` within an hour
-    #[arg(long, conflicts_with = "nodes")]
-    pub(crate) renew: bool,
-
-    /// The key in DIR/NAME.key may have leaked: issue another and its certificate, and revoke all certificates of the
-    /// old key in DIR/revoked.pem. NAME is such as node-2, client or operator. For ca, the key of the authority, which may
-    /// also be lost: make another authority, which DIR/ca.pem names beside the old one, and say what to do next
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "renew"])]
-    pub(crate) replace: Option<String>,
-
-    /// The last step after `--replace ca`: remove the old authority from DIR/ca.pem
-    #[arg(long, conflicts_with_all = ["nodes", "renew", "replace"])]
-    pub(crate) drop_old_ca: bool,
 }
 
 /// Writes a page in which all five algorithms run: open it in a browser.
@@ -239,64 +161,13 @@ pub(crate) struct PeersFlags {
     pub(crate) out: Option<PathBuf>,
 }
 
-/// Inspects and verifies a stopped node's log; changes nothing.
-///
-/// Exit status: 0; 1 when the log is damaged; 2 when there is no log to read.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct WalFlags {
-    /// The node's data folder
-    #[arg(value_name = "DIR")]
-    pub(crate) directory: PathBuf,
-
-    /// Show one entry of a replicated log instead (raft, multipaxos), such as one at which an application panics
-    #[arg(long, value_name = "INDEX")]
-    pub(crate) entry: Option<u64>,
-
-    /// The group of the entry, where the node has several
-    #[arg(long, value_name = "N", requires = "entry")]
-    pub(crate) group: Option<u32>,
-}
-
-/// Reads the command line. Otherwise prints an error or the help text, and returns the exit status.
-pub(crate) fn parse() -> Result<Arguments, ExitCode> {
-    parse_from(std::env::args_os()).map_err(|(text, error)| {
-        if error {
-            crate::output::eshowln!("{text}");
-            ExitCode::from(REFUSED)
-        } else {
-            crate::output::show!("{text}");
-            ExitCode::SUCCESS
-        }
-    })
-}
-
-/// The same for any arguments. The error has the text to print, and whether it is an error.
-fn parse_from(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, (String, bool)> {
-    Arguments::try_parse_from(words).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => (error.render().to_string(), false),
-        // Without any command, the list of commands helps more than a sentence.
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => (error.render().to_string(), true),
-        _ => (one_line(&error), true),
-    })
-}
-
-/// Clap's error and its tips in one line, without the usage.
-fn one_line(error: &clap::Error) -> String {
-    let text = error.render().to_string();
-    let sentences = text
-        .split("\n\n")
-        .filter(|part| !part.starts_with("Usage:") && !part.starts_with("For more information"))
-        .flat_map(str::split_whitespace)
-        .collect::<Vec<_>>()
-        .join(" ");
-    format!("{sentences} (see --help)")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use clap::CommandFactory as _;
     use consensus_core::fault::FaultKind;
+    use consensus_node::flags::parse_from;
+    use std::ffi::OsString;
 
     fn parse(line: &str) -> Result<Arguments, (String, bool)> {
         let words = std::iter::once("xtask").chain(line.split_whitespace());
@@ -446,31 +317,20 @@ mod tests {
             .filter(|line| !line.starts_with("   "))
             .filter_map(|line| line.split_whitespace().next())
             .collect();
-        assert_eq!(
-            listed,
-            [
-                "cluster",
-                "study",
-                "node",
-                "certs",
-                "found",
-                "inspect",
-                "kv",
-                "members",
-                "backup",
-                "restore",
-                "recover",
-                "transactions",
-                "sim",
-                "scenario",
-                "playground",
-                "reproduce",
-                "report",
-                "compare",
-                "peers",
-                "wal"
-            ]
-        );
+        let server = consensus_node::flags::Arguments::command();
+        let server = server.get_subcommands().map(clap::Command::get_name);
+        let others = [
+            "sim",
+            "scenario",
+            "playground",
+            "reproduce",
+            "report",
+            "compare",
+            "peers",
+        ];
+        let expected = ["cluster", "study"].into_iter().chain(server).chain(others);
+        assert_eq!(listed, expected.collect::<Vec<_>>());
+        assert!(text.contains("found"), "{text}");
     }
 
     #[test]

@@ -142,7 +142,7 @@ fn bytes(text: &str) -> Option<usize> {
 }
 
 /// Sets `options` in `to`, the options of any protocol. `algorithm` is its name for messages.
-pub(super) fn apply(algorithm: &str, options: &Options, to: &mut dyn Any) -> Result<(), String> {
+pub(crate) fn apply(algorithm: &str, options: &Options, to: &mut dyn Any) -> Result<(), String> {
     let resets_quorums = sets_quorums(options);
     if let Some(to) = to.downcast_mut::<paxos::Options>() {
         if resets_quorums {

@@ -2,6 +2,8 @@
 
 mod known;
 
+pub(crate) use known::apply as apply_named;
+
 use crate::{algorithms, exit_status::refusal};
 use consensus_core::runtime::Runnable;
 use std::{collections::BTreeMap, fmt};

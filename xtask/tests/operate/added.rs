@@ -3,7 +3,6 @@
 use super::cluster::{Cluster, Folder, PATIENCE, listed, places};
 use std::{fs, path::Path, time::Instant};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_xtask");
 const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
 
 /// Has a node lead a group. One that has just started may not be connected yet.
@@ -82,13 +81,13 @@ fn clients_find_an_added_node_at_its_new_address() {
     cluster.stop_node(3);
     let said = move_to(2, 4, &other);
     assert!(said.contains("node 3 has the address"), "{said}");
-    cluster.start_node(3, Path::new(PROGRAM));
+    cluster.start_node(3, Path::new(crate::program()));
     let said = move_to(2, 2, &new);
     assert!(said.contains("node 2 is a founder"), "{said}");
     // It may be moved before it is started.
     let said = move_to(0, 4, &new);
     assert!(said.contains(&format!("node 4 is at {new}")), "{said}");
-    cluster.start_node(4, Path::new(PROGRAM));
+    cluster.start_node(4, Path::new(crate::program()));
     move_to(0, 4, &new);
     lead(&folder, "4", &[]);
     folder.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
@@ -110,7 +109,7 @@ fn a_founder_moves_to_the_address_of_a_removed_one() {
         fs::write(&file, text.replace(&from, &to)).unwrap();
     }
     cluster.hang_up();
-    cluster.start_node(2, Path::new(PROGRAM));
+    cluster.start_node(2, Path::new(crate::program()));
     // Both have to vote for it.
     folder.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
     folder.ended(0, &[&["inspect"], &CONFIG[..]].concat());
@@ -132,7 +131,7 @@ fn a_node_that_its_groups_have_not_readmitted_is_no_healthy_voter() {
     let lines: Vec<_> = ["joins = \"new\""].into_iter().chain(lines).collect();
     fs::write(&file, lines.join("\n")).unwrap();
     folder.ended(0, &["node", "--config", "old/node-3.toml", "--format"]);
-    cluster.start_node(3, Path::new(PROGRAM));
+    cluster.start_node(3, Path::new(crate::program()));
     let until = Instant::now() + PATIENCE;
     loop {
         let output = folder.run(&[&["inspect"], &CONFIG[..]].concat());
@@ -202,7 +201,7 @@ fn a_node_that_founded_its_cluster_alone_rejoins() {
         lines.push(&newer[added..]);
         fs::write(&file, lines.join("\n")).unwrap();
         folder.ended(0, &check);
-        cluster.start_node(1, Path::new(PROGRAM));
+        cluster.start_node(1, Path::new(crate::program()));
         lead(&folder, "1", &["--group", "1"][..2 * (groups - 1)]);
     }
 }

@@ -126,7 +126,7 @@ fn slow_backup(folder: &Folder, setting: &str) -> Child {
     let line = "exec \"$0\" backup state.backup --per-second 1 --config old/node-1.toml";
     let backup = Command::new("sh")
         .args(["-c", &format!("{setting}{line}")])
-        .arg(env!("CARGO_BIN_EXE_xtask"))
+        .arg(crate::program())
         .current_dir(&folder.0)
         .spawn()
         .unwrap();
@@ -205,7 +205,7 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
         );
     }
     let line = "backup state.backup --per-second 1MiB --config old/node-1.toml";
-    let backup = Command::new(env!("CARGO_BIN_EXE_xtask"))
+    let backup = Command::new(crate::program())
         .args(line.split(' '))
         .current_dir(&folder.0)
         .stdout(Stdio::null())

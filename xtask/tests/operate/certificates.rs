@@ -222,7 +222,7 @@ fn commands_that_change_certificates_wait_for_each_other() {
         &["--drop-old-ca"],
     ] {
         held.lock().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+        let mut command = Command::new(crate::program());
         let command = command.args(["certs", "new"]).args(words);
         let command = command.stdout(Stdio::null()).stderr(Stdio::null());
         let mut running = command.current_dir(&folder.0).spawn().unwrap();

@@ -31,7 +31,7 @@ fn a_raised_number_of_groups_is_refused_and_the_old_one_finds_the_keys() {
     assert!(said.contains("founded with groups = 2"), "{said}");
     change(&cluster.dir, 3, "groups = 3", "groups = 2");
     for node in 1..=3 {
-        cluster.start_node(node, Path::new(env!("CARGO_BIN_EXE_xtask")));
+        cluster.start_node(node, Path::new(crate::program()));
     }
     for key in keys {
         let found = folder.ended(0, &[&["kv", key], &config[..]].concat());

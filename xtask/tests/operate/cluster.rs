@@ -46,7 +46,7 @@ impl Folder {
 
     /// Runs a command in the folder.
     pub(crate) fn run(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+        let mut command = Command::new(crate::program());
         let command = command.args(words).current_dir(&self.0);
         command.env_remove("RUST_LOG").output().unwrap()
     }
@@ -62,7 +62,7 @@ impl Folder {
     pub(crate) fn ended_unread(&self, words: &[&str]) -> Option<i32> {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+        let mut command = Command::new(crate::program());
         let command = command.args(words).current_dir(&self.0).stdout(writer);
         command.env_remove("RUST_LOG").status().unwrap().code()
     }
@@ -126,7 +126,7 @@ impl Cluster {
     pub(crate) fn start(dir: PathBuf, places: Vec<SocketAddr>) -> Self {
         let mut cluster = Self::stopped(dir, places);
         for node in 1..=cluster.places.len() as u16 {
-            cluster.start_node(node, Path::new(env!("CARGO_BIN_EXE_xtask")));
+            cluster.start_node(node, Path::new(crate::program()));
         }
         cluster
     }
@@ -167,7 +167,7 @@ impl Cluster {
         let (at, name) = (places(1)[0].to_string(), node.to_string());
         let said = members(&["--add", &at]);
         assert!(said.starts_with(&format!("node {name} belongs")), "{said}");
-        self.start_node(node, Path::new(env!("CARGO_BIN_EXE_xtask")));
+        self.start_node(node, Path::new(crate::program()));
         members(&["--promote", &name]);
         at
     }
@@ -235,7 +235,7 @@ impl Cluster {
 
     /// Has the group take in a node again whose disk is lost, and starts it.
     pub(crate) fn rejoin_node(&mut self, node: u16) {
-        self.rejoin_with(node, Path::new(env!("CARGO_BIN_EXE_xtask")));
+        self.rejoin_with(node, Path::new(crate::program()));
     }
 
     /// The same with another program.
@@ -249,7 +249,7 @@ impl Cluster {
     pub(crate) fn start_unread(&mut self, node: u16) {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        self.start_logging(node, Command::new(env!("CARGO_BIN_EXE_xtask")), writer);
+        self.start_logging(node, Command::new(crate::program()), writer);
     }
 
     fn start_with(&mut self, node: u16, command: Command) {

@@ -42,9 +42,9 @@ impl Pod {
         }
     }
 
-    /// The shell that runs a script with `program` in place of `xtask`.
+    /// The shell that runs a script with `program` in place of `consensus-node`.
     fn shell(script: &str, program: &str) -> Command {
-        let script = script.replace("xtask node", &format!("{program} node"));
+        let script = script.replace("consensus-node node", &format!("{program} node"));
         let mut shell = Command::new("/bin/sh");
         shell.args(["-euc", &script]).env("HOSTNAME", "consensus-0");
         shell
@@ -67,7 +67,7 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let pod = Pod::new("pod");
     let file = |name: &str| pod.folder.0.join(name);
     let xtask = file("xtask");
-    symlink(env!("CARGO_BIN_EXE_xtask"), &xtask).unwrap();
+    symlink(crate::program(), &xtask).unwrap();
     let xtask = xtask.to_str().unwrap();
     let at = places(1)[0].to_string();
     let found = ["found", "secret", "--disks-later", "--at", &at];
@@ -133,7 +133,7 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     // The same files as those of a restored cluster.
     pod.folder.ended(0, &["found", "secret", "--at", &at]);
     let xtask = file("xtask");
-    symlink(env!("CARGO_BIN_EXE_xtask"), &xtask).unwrap();
+    symlink(crate::program(), &xtask).unwrap();
     let mut shell = Pod::shell(&pod.prepares, xtask.to_str().unwrap());
     let mut preparing = shell.stderr(Stdio::piped()).spawn().unwrap();
     let mut errors = BufReader::new(preparing.stderr.take().unwrap());
@@ -171,7 +171,7 @@ fn publish(source: &Path, mount: &Path, version: u32) {
 fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_secret() {
     let (pod, places) = (Pod::new("secret-pod"), places(1));
     let file = |name: &str| pod.folder.0.join(name);
-    symlink(env!("CARGO_BIN_EXE_xtask"), file("xtask")).unwrap();
+    symlink(crate::program(), file("xtask")).unwrap();
     let found = ["found", "kube", "--disks-later", "--at", &listed(&places)];
     pod.folder.ended(0, &found);
     let update_secret = |version| publish(&file("kube"), &file("secret"), version);

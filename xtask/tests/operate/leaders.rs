@@ -64,7 +64,7 @@ async fn the_preferred_node_is_made_the_leader_once_and_stays_it() {
     })
     .await;
     load.more(200).await;
-    cluster.start_node(2, Path::new(env!("CARGO_BIN_EXE_xtask")));
+    cluster.start_node(2, Path::new(crate::program()));
     let back = leaders(&operator, 1, stays(2)).await;
     println!("{seen:?}, then {back:?}");
     assert_eq!(back.iter().filter(|leader| **leader == 2).count(), 1);

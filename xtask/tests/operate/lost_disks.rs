@@ -44,7 +44,7 @@ fn start_on_blank_volume(folder: &Folder, cluster: &mut Cluster, node: u16) {
 }
 
 fn start(cluster: &mut Cluster, node: u16) {
-    cluster.start_node(node, env!("CARGO_BIN_EXE_xtask").as_ref());
+    cluster.start_node(node, crate::program().as_ref());
 }
 
 /// Waits until nodes 1 and 2 have confirmed each other, and checks that they do not serve.

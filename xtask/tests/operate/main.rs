@@ -14,6 +14,8 @@ mod lost_disks;
 mod members;
 mod misconfigured;
 mod monitor;
+#[path = "../support/program.rs"]
+mod program;
 mod readmitted;
 mod recover;
 mod service;
@@ -23,3 +25,5 @@ mod signals;
 mod systemd;
 mod transactions;
 mod upgrade;
+
+use program::program;

@@ -14,7 +14,7 @@ fn a_founders_file_shows_the_members_of_today() {
     let run = |words: &[&str]| folder.ended(0, &[words, &CONFIG].concat());
     let at = places(1)[0].to_string();
     run(&["members", "--add", &at]);
-    cluster.start_node(4, Path::new(env!("CARGO_BIN_EXE_xtask")));
+    cluster.start_node(4, Path::new(crate::program()));
     run(&["members", "--promote", "4"]);
     let said = run(&["members", "--add", &at]);
     assert!(said.contains("votes already"), "{said}");
@@ -57,7 +57,7 @@ fn every_group_takes_in_a_node() {
     };
     let said = members(&["--add", &places(1)[0].to_string()]);
     assert!(said.contains("all 3 groups"), "{said}");
-    let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
+    let program = Path::new(crate::program());
     cluster.start_node(4, program);
     members(&["--promote", "4"]);
     let mut tables = (0..3).map(|_| {

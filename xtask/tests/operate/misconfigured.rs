@@ -4,8 +4,6 @@ use super::cluster::{Cluster, Folder, inspect, listed, places, until_all};
 use std::{fs, path::Path};
 use tokio::task::block_in_place;
 
-const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
-
 fn replace_in(file: &Path, from: &str, to: &str) {
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains(from), "{text}");
@@ -33,7 +31,7 @@ async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd
         if node == 1 {
             replace_in(&cluster.config(node), usual, odd);
         }
-        cluster.start_node(node, XTASK.as_ref());
+        cluster.start_node(node, crate::program().as_ref());
     }
     until_all(&cluster, "names the difference", |status| {
         let differences = status["settings_differ"].as_array().unwrap();
@@ -114,7 +112,7 @@ async fn a_node_with_other_settings_is_not_readmitted() {
         assert!(error.contains(named), "{error}");
         // Nothing was changed: the node starts on its disk again.
         replace_in(&cluster.config(1), odd, usual);
-        cluster.start_node(1, XTASK.as_ref());
+        cluster.start_node(1, crate::program().as_ref());
         until_all(&cluster, "is connected again", |status| {
             status["connected"].as_array().unwrap().len() == 2
         })

@@ -108,7 +108,7 @@ fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
     let dir = folder.0.join("old");
     let addresses = monitored(&dir, "shards = 2\n");
     let mut cluster = Cluster::stopped(dir, places);
-    let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
+    let program = Path::new(crate::program());
     cluster.start_node(1, program);
     wait(addresses[0], "GET /livez", 200);
     assert!(wait(addresses[0], "GET /readyz", 503).contains("no leader"));
@@ -133,7 +133,7 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
         let dir = folder.0.join("old");
         let [first, second, _] = monitored(&dir, "");
         let mut cluster = Cluster::stopped(dir, places);
-        let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
+        let program = Path::new(crate::program());
         cluster.start_node(1, program);
         assert!(wait(first, "GET /readyz", 503).contains("cannot reach"));
         // Node 3 never runs.
@@ -206,7 +206,7 @@ async fn nodes_say_how_they_are() {
     let mut cluster = Cluster::found(&folder, "raft");
     cluster.kill();
     let free = monitored(&cluster.dir, "");
-    let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
+    let program = Path::new(crate::program());
     cluster.start_node(1, program);
     // A single node is alive, but not ready for requests.
     wait(free[0], "GET /livez", 200);

@@ -4,8 +4,6 @@ use super::cluster::{Cluster, Folder, PATIENCE, listed, places};
 use rustix::process::Signal;
 use std::{fs, path::Path, thread, time::Instant};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_xtask");
-
 /// Runs a command with the file of node `via` until the command succeeds. Returns its output.
 fn run(folder: &Folder, via: u16, words: &[&str]) -> String {
     let (file, until) = (format!("old/node-{via}.toml"), Instant::now() + PATIENCE);
@@ -111,7 +109,7 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
             cluster.kill_node(node);
         }
         run(&folder, 4, &["members", "--add", &listed(&places(1))]);
-        cluster.start_node(7, Path::new(PROGRAM));
+        cluster.start_node(7, Path::new(crate::program()));
         run(&folder, 4, &["kv", "key", "new"]);
         run(&folder, 4, &["members", "--promote", "7"]);
     }
@@ -140,7 +138,7 @@ fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
     cluster.kill_node(1);
     cluster.kill_node(2);
     for node in [3, 4] {
-        cluster.start_node(node, Path::new(PROGRAM));
+        cluster.start_node(node, Path::new(crate::program()));
     }
     for key in ["a", "b", "c", "d"] {
         assert_eq!(run(&folder, 3, &["kv", key]), "4\n");

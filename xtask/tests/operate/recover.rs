@@ -179,7 +179,7 @@ async fn a_node_whose_snapshot_is_damaged_is_no_survivor() {
     assert!(said.contains("left out: old/data-1"), "{said}");
     assert!(said.contains("best: old/data-2\n"), "{said}");
     let said = folder.ended(2, &["recover", "old/data-1"]);
-    assert!(said.contains("cargo xtask restore"), "{said}");
+    assert!(said.contains(&restore_command()), "{said}");
 }
 
 fn flip_bit(file: &Path, at: u64) {
@@ -223,7 +223,7 @@ async fn of_a_node_whose_log_is_damaged_the_snapshot_is_left() {
     assert!(said.contains("best: old/data-2\n"), "{said}");
 
     let said = folder.ended(2, &["recover", "old/data-1"]);
-    let named = said.split("cargo xtask restore ").nth(1);
+    let named = said.split(&format!("{} ", restore_command())).nth(1);
     let file = named.and_then(|rest| rest.split(' ').next());
     let file = file.unwrap_or_else(|| panic!("{said}"));
     assert!(file.starts_with("old/data-1/snapshots/"), "{said}");
@@ -288,4 +288,12 @@ fn a_check_misses_the_snapshot_on_which_the_log_rests() {
         .for_each(|file| fs::remove_file(file).unwrap());
     let said = folder.ended(2, &check);
     assert!(said.contains("holds no snapshot"), "{said}");
+}
+
+/// The `restore` command as the program under test spells it in its messages.
+fn restore_command() -> String {
+    match crate::program().ends_with("consensus-node") {
+        true => "consensus-node restore".to_owned(),
+        false => "cargo xtask restore".to_owned(),
+    }
 }

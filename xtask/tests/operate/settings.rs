@@ -157,7 +157,7 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
         );
         fs::write(&file, named.join("\n")).unwrap();
         folder.ended(0, &check);
-        cluster.start_node(3, Path::new(env!("CARGO_BIN_EXE_xtask")));
+        cluster.start_node(3, Path::new(crate::program()));
         until_all(&cluster, "is up", |seen| seen["node"].is_u64()).await;
     }
 }

@@ -70,7 +70,7 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
 
     cluster.kill();
     for node in [2, 3] {
-        cluster.start_node(node, env!("CARGO_BIN_EXE_xtask").as_ref());
+        cluster.start_node(node, crate::program().as_ref());
     }
     until_all(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()

@@ -9,8 +9,6 @@ use std::{
     process::Command,
 };
 
-const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
-
 /// Creates a named pipe. A command that reads it blocks, and opening it for writing returns only
 /// when the command has got that far.
 fn make_pipe(file: &Path) {
@@ -27,7 +25,7 @@ fn a_hangup_during_the_start_reloads_the_node_afterwards() {
     let text = fs::read(&file).unwrap();
     fs::rename(&file, &saved).unwrap();
     make_pipe(&file);
-    cluster.start_node(1, XTASK.as_ref());
+    cluster.start_node(1, crate::program().as_ref());
     let mut pipe = File::options().write(true).open(&file).unwrap();
     cluster.hang_up();
     fs::rename(&saved, &file).unwrap();
@@ -56,7 +54,7 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
     for command in ["node", "inspect"] {
         let file = folder.0.join(command);
         make_pipe(&file);
-        let mut start = container(XTASK);
+        let mut start = container(crate::program());
         let mut unshare = start
             .args([command, "--config"])
             .arg(&file)

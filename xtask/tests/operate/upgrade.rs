@@ -31,8 +31,6 @@ use std::{
 const RELEASE_0_1_0: &str = "af6d793";
 const RELEASE_0_1_1: &str = "50a78a12";
 
-const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
-
 /// The release's binary, if there is one.
 fn released() -> Option<&'static Path> {
     static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
@@ -165,7 +163,7 @@ async fn caught_up_in(cluster: &Cluster, node: u16, group: GroupId) {
 async fn replace(cluster: &mut Cluster, node: u16, load: &Load) {
     cluster.stop_node(node);
     load.more(50).await;
-    cluster.start_node(node, XTASK.as_ref());
+    cluster.start_node(node, crate::program().as_ref());
     caught_up(cluster, node).await;
     load.more(100).await;
 }
@@ -209,7 +207,7 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
     for node in 1..=3 {
         cluster.stop_node(node);
         load.more(50).await;
-        cluster.start_node(node, XTASK.as_ref());
+        cluster.start_node(node, crate::program().as_ref());
         let is_connected = |seen: &serde_json::Value| {
             let others = seen["connected"].as_array();
             others.is_some_and(|others| others.len() == 2)
@@ -251,7 +249,7 @@ async fn groups_replaced_under_load(algorithm: &str) {
     for node in UPGRADE_ORDER {
         cluster.stop_node(node);
         more(10).await;
-        cluster.start_node(node, XTASK.as_ref());
+        cluster.start_node(node, crate::program().as_ref());
         for group in groups() {
             caught_up_in(&cluster, node, group).await;
         }
@@ -299,7 +297,7 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
     for node in UPGRADE_ORDER {
         cluster.stop_node(node);
         load.more(5).await;
-        cluster.start_node(node, XTASK.as_ref());
+        cluster.start_node(node, crate::program().as_ref());
         until_all(&cluster, "knows all leaders", |status| {
             !status["leader"].is_null()
         })
@@ -323,7 +321,7 @@ async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
     let folder = Folder::new("upgrade-bootstrap");
     let (dir, places) = prepare(&folder, old, "raft", "");
     let mut cluster = Cluster::stopped(dir, places);
-    for (node, program) in [(1, old), (2, XTASK.as_ref()), (3, old)] {
+    for (node, program) in [(1, old), (2, crate::program().as_ref()), (3, old)] {
         cluster.start_node(node, program);
     }
     let load = Load::start(cluster.client("client"));

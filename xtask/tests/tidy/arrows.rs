@@ -22,8 +22,8 @@ const NEVER_BELOW_A_PROTOCOL: [&str; 12] = [
     "stateright",
 ];
 
-/// Names of the packages on which `package` depends as a user builds it: without features, without tests.
-fn below(package: &str) -> BTreeSet<String> {
+/// One line in `format` for each package that a user builds with `package`: without features or tests.
+fn tree(package: &str, format: &str) -> String {
     let cargo = std::env::var_os("CARGO").expect("cargo runs the tests");
     let output = Command::new(cargo)
         .current_dir(root())
@@ -34,7 +34,7 @@ fn below(package: &str) -> BTreeSet<String> {
             "--prefix",
             "none",
             "--format",
-            "{p}",
+            format,
         ])
         .output()
         .expect("cargo can be run");
@@ -43,34 +43,50 @@ fn below(package: &str) -> BTreeSet<String> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let text = String::from_utf8(output.stdout).expect("names of packages are text");
+    String::from_utf8(output.stdout).expect("names of packages are text")
+}
+
+/// The names of the packages on which `package` depends.
+fn below(package: &str) -> BTreeSet<String> {
+    let text = tree(package, "{p}");
     let names = text.lines().filter_map(|line| line.split(' ').next());
     let mut names: BTreeSet<String> = names.map(str::to_owned).collect();
     names.remove(package);
     names
 }
 
+fn manifest(member: &str) -> toml::Table {
+    let text = fs::read_to_string(root().join(member).join("Cargo.toml")).expect(member);
+    text.parse().expect(member)
+}
+
+/// The names of the workspace's packages, in the order of [`members`].
+fn packages() -> Vec<String> {
+    let name = |member: &String| Some(manifest(member)["package"]["name"].as_str()?.to_owned());
+    let names: Option<_> = members().iter().map(name).collect();
+    names.expect("every package has a name")
+}
+
 /// The packages of this workspace in the given tables of a manifest.
 fn named(member: &str, tables: &[&str]) -> BTreeSet<String> {
-    let text = fs::read_to_string(root().join(member).join("Cargo.toml")).expect(member);
-    let manifest: toml::Table = text.parse().expect(member);
+    let manifest = manifest(member);
     let tables = tables.iter().filter_map(|table| manifest.get(*table));
     let names = tables
         .filter_map(toml::Value::as_table)
         .flat_map(toml::Table::keys);
-    let members = members();
+    let packages = packages();
     names
-        .filter(|name| members.contains(name))
+        .filter(|name| packages.contains(name))
         .cloned()
         .collect()
 }
 
 #[test]
 fn arrows_point_up_the_list_of_members() {
-    let members = members();
+    let (members, packages) = (members(), packages());
     for (place, member) in members.iter().enumerate() {
         for dependency in named(member, &["dependencies", "build-dependencies"]) {
-            let above = members.iter().position(|name| *name == dependency);
+            let above = packages.iter().position(|name| *name == dependency);
             assert!(
                 above.is_some_and(|above| above < place),
                 "{member} depends on {dependency}, which comes after it"
@@ -112,6 +128,19 @@ fn the_transport_knows_the_core_alone() {
 }
 
 #[test]
+fn the_server_contains_no_benchmark_simulator_or_attack() {
+    let below = tree("consensus-node", "{p} {f}");
+    for line in below.lines() {
+        let (name, features) = (line.split(' ').next(), line.rsplit(' ').next());
+        assert!(!matches!(name, Some("bench" | "plotters")), "{line}");
+        let mut features = features.unwrap_or_default().split(',');
+        let forbidden = ["sim", "model", "check", "faults", "hostile"];
+        assert!(!features.any(|name| forbidden.contains(&name)), "{line}");
+    }
+    assert!(below.contains(" monitor\n"), "features are listed: {below}");
+}
+
+#[test]
 fn a_protocol_reaches_no_clock_socket_thread_or_dice() {
     for protocol in protocols() {
         let below = below(&protocol);
@@ -150,6 +179,7 @@ fn nothing_below_the_measured_nodes_is_built_without_optimisation() {
     let is_unoptimised = |table: &toml::Value| table["opt-level"].as_integer() == Some(0);
     assert!(!is_unoptimised(profile));
     let below = below("bench");
+    assert!(below.contains("consensus-node-core"));
     for (name, table) in profile["package"].as_table().expect("a table") {
         let is_below = name == "*" || below.contains(name);
         assert!(!(is_below && is_unoptimised(table)), "{name}");

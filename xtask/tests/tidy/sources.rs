@@ -13,7 +13,7 @@ pub(crate) fn root() -> PathBuf {
         .to_owned()
 }
 
-/// The packages, in the order of the workspace.
+/// The directories of the packages, in the order of the workspace.
 pub(crate) fn members() -> Vec<String> {
     let text = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has one");
     let manifest: toml::Table = text.parse().expect("cargo has read it too");
@@ -27,10 +27,10 @@ pub(crate) fn members() -> Vec<String> {
 
 /// The packages that implement a protocol.
 pub(crate) fn protocols() -> Vec<String> {
-    let others = ["consensus-core", "net-quic", "bench", "xtask"];
+    let others = ["consensus-core", "bench", "xtask"];
     members()
         .into_iter()
-        .filter(|name| !others.contains(&name.as_str()))
+        .filter(|name| !others.contains(&name.as_str()) && !name.starts_with("net-quic"))
         .collect()
 }
 
@@ -64,6 +64,8 @@ pub(crate) fn all_rust_files() -> Vec<PathBuf> {
     let root = root();
     let files: Vec<_> = members()
         .iter()
+        // A nested package is found with its parent.
+        .filter(|member| !member.contains('/'))
         .flat_map(|member| rust_files(&root.join(member)))
         .collect();
     assert!(files.len() > members().len(), "the files are found");

@@ -151,7 +151,7 @@ fn a_write_protected_file_stays_as_it_was() {
     permissions.set_readonly(true);
     fs::set_permissions(&file, permissions).unwrap();
     // The superuser may write it.
-    let is_writable = File::options().write(true).open(&file).is_ok();
+    let is_writable = fs::File::options().write(true).open(&file).is_ok();
     let written = write(&file, "after");
     let text = fs::read_to_string(&file).unwrap();
     fs::remove_file(&file).unwrap();

@@ -1,0 +1,138 @@
+//! Maps the choices in a node's configuration to an algorithm and its options.
+
+use crate::{
+    registry::{Registry, Visitor},
+    replicated::{OverRaft, OverShards},
+};
+use consensus_core::{Algorithm, NodeId, replicated, runtime::Runnable, sharded};
+use std::time::Duration;
+
+/// Where the coordinator of an atomic commitment runs. A run's figures include its costs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Coordinator {
+    /// At node 1, which is a participant too.
+    #[default]
+    Together,
+    /// At a node of its own, after the participants.
+    Apart,
+    /// At nodes of its own, after the participants, on the Raft group that they form.
+    Replicated,
+}
+
+impl Coordinator {
+    /// Nodes besides the participants.
+    #[must_use]
+    pub const fn nodes(self) -> u16 {
+        match self {
+            Self::Together => 0,
+            Self::Apart => 1,
+            Self::Replicated => 3,
+        }
+    }
+
+    /// Its name on command lines and in reports.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Together => "together",
+            Self::Apart => "apart",
+            Self::Replicated => "replicated",
+        }
+    }
+}
+
+/// An action for an algorithm together with the options that place its coordinator.
+pub trait PlacedVisitor {
+    /// Acts on `A`.
+    fn visit<A: Runnable>(&mut self, options: A::Options);
+}
+
+/// Options of a replicated log that the operator chooses; the rest have their defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct LogChoices {
+    /// Bytes of commands between two snapshots; zero: never.
+    pub snapshot_bytes: usize,
+    /// The shortest election timeout. None: the default, which follows the round trip.
+    pub election_timeout: Option<Duration>,
+    /// Of two-phase commit: so many shards take part in transactions, each a Raft group on all nodes. None: the nodes
+    /// themselves take part.
+    pub shards: Option<u16>,
+}
+
+/// Whether [`LogChoices::election_timeout`] applies to the algorithm of this name.
+#[must_use]
+pub fn has_election_timeout(name: &str) -> bool {
+    [raft::Raft::NAME, multipaxos::MultiPaxos::NAME].contains(&name)
+}
+
+/// Visits the algorithm that `R` calls `name`, with `coordinator` beside `participants`, which are numbered from
+/// 1; false when there is none, or when its coordinator cannot be there.
+pub fn placed_with<R: Registry>(
+    name: &str,
+    coordinator: Coordinator,
+    participants: u16,
+    choices: LogChoices,
+    visitor: &mut impl PlacedVisitor,
+) -> bool {
+    struct Plain<'a, V>(&'a mut V);
+    impl<V: PlacedVisitor> Visitor for Plain<'_, V> {
+        fn visit<A: Runnable>(&mut self) {
+            self.0.visit::<A>(A::Options::default());
+        }
+    }
+    let LogChoices {
+        snapshot_bytes,
+        election_timeout,
+        shards,
+    } = choices;
+    let after = Some(NodeId(participants + 1));
+    match (name, coordinator) {
+        (<raft::Raft as Algorithm>::NAME, Coordinator::Together) => {
+            let options = raft::Options {
+                snapshot_bytes,
+                ..Default::default()
+            };
+            visitor.visit::<raft::Raft>(match election_timeout {
+                Some(shortest) => options.with_election_timeout(shortest),
+                None => options,
+            })
+        }
+        (<multipaxos::MultiPaxos as Algorithm>::NAME, Coordinator::Together) => {
+            let options = multipaxos::Options {
+                snapshot_bytes,
+                ..Default::default()
+            };
+            visitor.visit::<multipaxos::MultiPaxos>(match election_timeout {
+                Some(shortest) => options.with_election_timeout(shortest),
+                None => options,
+            })
+        }
+        ("twophase", Coordinator::Together) if shards.is_some() => {
+            let group = raft::Options::default();
+            visitor.visit::<OverShards>(sharded::Options {
+                shards: shards.unwrap_or_default(),
+                group: match election_timeout {
+                    Some(shortest) => group.with_election_timeout(shortest),
+                    None => group,
+                },
+                ..Default::default()
+            })
+        }
+        (_, Coordinator::Together) => return R::named(name, &mut Plain(visitor)),
+        // Each transaction is coordinated by a shard.
+        _ if shards.is_some() => return false,
+        ("twophase", Coordinator::Apart) => {
+            visitor.visit::<twophase::TwoPhase>(twophase::Options {
+                coordinator: after,
+                ..Default::default()
+            })
+        }
+        ("twophase", Coordinator::Replicated) => visitor.visit::<OverRaft>(replicated::Options {
+            replicas: Some(usize::from(coordinator.nodes())),
+            ..Default::default()
+        }),
+        _ => return false,
+    }
+    true
+}

@@ -1,0 +1,245 @@
+//! `consensus-node certs`: manages a cluster's certificate authority (CA) and certificates.
+
+mod authority;
+mod listing;
+mod replace;
+
+use crate::{
+    exit_status::{DONE, refusal, refused},
+    flags::CertsFlags,
+};
+use anyhow::Context as _;
+use consensus_core::{ClusterId, NodeId};
+use listing::Listing;
+use net_quic::{ClusterCa, NetError, Role};
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Write as _},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+/// Certificates are backdated by this much to tolerate clock skew between machines.
+const CLOCK_ALLOWANCE: Duration = Duration::from_secs(3600);
+
+/// Tells the operator how nodes pick up changed files.
+const READ_BY: &str =
+    "The `node` command reads new files on SIGHUP, a program with a `ClusterDir` within an hour";
+
+/// Staging directory for new files until all are in place. If it exists at the start, an
+/// interrupted command left it.
+const UNFINISHED: &str = ".xtask-certs-unfinished";
+
+/// The files of one identity.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Files {
+    /// The certificate.
+    pub certificate: PathBuf,
+    /// The private key.
+    pub key: PathBuf,
+    /// The CA certificate, used to verify peers.
+    pub authority: PathBuf,
+}
+
+impl Files {
+    /// Where [`write()`] puts the identity of a role.
+    pub fn of(role: Role, folder: &Path) -> Self {
+        let name = role.to_string().replace('/', "-");
+        Self {
+            certificate: folder.join(format!("{name}.pem")),
+            key: folder.join(format!("{name}.key")),
+            authority: folder.join("ca.pem"),
+        }
+    }
+}
+
+/// Creates a CA and certificates for `nodes` nodes, a client and an operator, valid for `validity`
+/// from now.
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn write(
+    folder: &Path,
+    cluster: ClusterId,
+    nodes: u16,
+    validity: Duration,
+) -> anyhow::Result<()> {
+    let authority = ClusterCa::generate(cluster)?;
+    authority.save(folder)?;
+    let now = SystemTime::now();
+    for role in roles(nodes) {
+        let identity = authority.issue_between(role, now - CLOCK_ALLOWANCE, now + validity)?;
+        let files = Files::of(role, folder);
+        identity.save(&files.certificate, &files.key)?;
+    }
+    Ok(())
+}
+
+/// The roles that get a certificate in a cluster of `nodes` nodes.
+fn roles(nodes: u16) -> impl Iterator<Item = Role> {
+    let nodes = (1..=nodes).map(|node| Role::Node(NodeId(node)));
+    nodes.chain([Role::Client, Role::Operator])
+}
+
+/// Runs `certs`.
+pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
+    let folder = &flags.directory;
+    let validity = Duration::from_secs(u64::from(flags.days) * 24 * 3600);
+    if flags.renew {
+        return renew(folder, validity);
+    }
+    match flags.replace.as_deref() {
+        Some("ca") => return authority::replace(folder),
+        Some(name) => return replace::run(folder, name, validity),
+        None if flags.drop_old_ca => return authority::drop_old(folder),
+        None => {}
+    }
+    if folder.join("ca.key").exists() {
+        return Err(refusal(format!(
+            "{} already holds an authority: issue its certificates anew with `--renew`, or name an empty folder for \
+             another cluster",
+            folder.display()
+        )));
+    }
+    // Use mode 0700: the directory holds the keys of the whole cluster.
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)
+        .with_context(|| format!("cannot make {}", folder.display()))
+        .map_err(refused)?;
+    let cluster = ClusterId(rand::random());
+    fill(folder, cluster, flags.nodes, validity).map_err(refused)?;
+    crate::output::showln!("cluster  {cluster}");
+    crate::output::showln!("authority  {}", folder.join("ca.pem").display());
+    for node in 1..=flags.nodes {
+        let files = Files::of(Role::Node(NodeId(node)), folder);
+        crate::output::showln!("node {node}  {}", files.certificate.display());
+    }
+    for role in [Role::Client, Role::Operator] {
+        crate::output::showln!("{role}  {}", Files::of(role, folder).certificate.display());
+    }
+    crate::output::eshowln!(
+        "keys have mode 0600; keep ca.key off the nodes, whoever holds it can be any node; \
+         certificates expire in {} days",
+        flags.days
+    );
+    Ok(DONE)
+}
+
+/// Creates all files in a staging directory, then copies them into place. Never overwrites a file:
+/// a node's directory has no `ca.key` to mark it as in use, and its private key would be lost.
+fn fill(folder: &Path, cluster: ClusterId, nodes: u16, validity: Duration) -> anyhow::Result<()> {
+    let unfinished = folder.join(UNFINISHED);
+    roll_back(&unfinished, folder)?;
+    let files = roles(nodes).map(|role| Files::of(role, folder));
+    let mut files = files.flat_map(|files| [files.authority, files.certificate, files.key]);
+    if let Some(file) = files.find(|file| file.exists()) {
+        return Err(refusal(format!(
+            "{} is there already, and this would be another cluster: issue certificates anew with `--renew`, where \
+             ca.key is, or name an empty folder",
+            file.display()
+        )));
+    }
+    let private = fs::DirBuilder::new().mode(0o700).create(&unfinished);
+    private.with_context(|| format!("cannot make {}", unfinished.display()))?;
+    let placed = write(&unfinished, cluster, nodes, validity).and_then(|()| {
+        let entries = fs::read_dir(&unfinished)?;
+        let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
+        let mut names = names.collect::<Result<Vec<_>, _>>()?;
+        // Copy `ca.key` last. Until it is in place, an interrupted command can be repeated.
+        names.sort_by_key(|name| name == "ca.key");
+        for name in names {
+            let file = folder.join(&name);
+            place(&unfinished.join(&name), &file)
+                .with_context(|| format!("cannot write {}", file.display()))?;
+        }
+        Ok(())
+    });
+    match placed {
+        Ok(()) => Ok(fs::remove_dir_all(&unfinished)?),
+        Err(error) => {
+            // The next attempt removes anything that is left.
+            let _ = roll_back(&unfinished, folder);
+            Err(error)
+        }
+    }
+}
+
+/// Copies a file to a path that must not exist yet.
+fn place(from: &Path, to: &Path) -> io::Result<()> {
+    let (text, permissions) = (fs::read(from)?, fs::metadata(from)?.permissions());
+    let mut options = File::options();
+    let options = options.write(true).create_new(true);
+    let mut file = options.mode(permissions.mode()).open(to)?;
+    // Set the mode explicitly, because the umask applied at creation.
+    file.set_permissions(permissions)?;
+    file.write_all(&text)?;
+    file.sync_all()
+}
+
+/// Rolls back an interrupted command: removes the files in `folder` that equal, or are a prefix of,
+/// their copy in `unfinished`.
+fn roll_back(unfinished: &Path, folder: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(unfinished) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let (whole, file) = (fs::read(entry.path())?, folder.join(entry.file_name()));
+        if fs::read(&file).is_ok_and(|placed| whole.starts_with(&placed)) {
+            fs::remove_file(&file)?;
+        }
+    }
+    fs::remove_dir_all(unfinished)
+}
+
+/// Locks a directory against concurrent certificate changes by [`ClusterCa::renew`],
+/// [`ClusterCa::replace`] and this command, until the result is dropped. Takes no lock if the file
+/// system lacks locking, or in a node's data directory, which the node keeps locked while it runs.
+fn lock(folder: &Path) -> Option<File> {
+    if folder.join("lock").exists() {
+        return None;
+    }
+    let folder = File::open(folder).ok()?;
+    folder.lock().ok().map(|()| folder)
+}
+
+/// Renews every certificate in a directory whose key is next to it.
+fn renew(folder: &Path, validity: Duration) -> anyhow::Result<u8> {
+    let authority = ClusterCa::load(folder).map_err(refused)?;
+    let listing = Listing::of(folder)?;
+    let mut failed = Vec::new();
+    for file in &listing.with_keys {
+        match authority.renew(file, &file.with_extension("key"), validity) {
+            Ok(name) => crate::output::showln!("{}  {}", name.role, file.display()),
+            // A wrong clock affects all certificates, so stop here.
+            Err(error @ NetError::ClockBehind { .. }) => return Err(refused(error)),
+            Err(error) => {
+                let (file, error) = (file.display().to_string(), error.to_string());
+                failed.push(match error.contains(&file) {
+                    true => error,
+                    false => format!("{file}: {error}"),
+                });
+            }
+        }
+    }
+    for file in &listing.without_keys {
+        crate::output::eshowln!(
+            "{} is not renewed, for its key is not beside it: copy the key here and repeat this, or remove the certificate if \
+             it is no longer used",
+            file.display()
+        );
+    }
+    if !failed.is_empty() {
+        return Err(refusal(failed.join("; ")));
+    }
+    crate::output::eshowln!(
+        "certificates expire in {} days; take them to their machines. {READ_BY}",
+        validity.as_secs() / (24 * 3600)
+    );
+    authority::after_renewal(folder)?;
+    Ok(DONE)
+}

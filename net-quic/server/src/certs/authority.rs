@@ -1,0 +1,145 @@
+//! `consensus-node certs DIR --replace ca` and the following steps: rotates a cluster's CA.
+//!
+//! | step | `ca.pem` holds | certificates are issued by |
+//! |---|---|---|
+//! | `--replace ca` | the old CA and the new one | the old CA |
+//! | `--renew` | both | the new CA |
+//! | `--drop-old-ca` | the new CA | the new CA |
+//!
+//! Every node and client must load the result of a step before the next begins, so that none ever
+//! sees a certificate that it does not trust.
+//!
+//! The first step can be repeated if it was interrupted. It creates yet another CA only if `ca.key`
+//! is gone, so a repetition never confronts nodes with an unknown CA. An operator whose new key has
+//! leaked too deletes that file first. After the second step, the first changes nothing and asks
+//! which of these two cases is meant.
+
+use super::{Listing, READ_BY, lock, replace::certificates_in};
+use crate::{
+    exit_status::{DONE, refusal, refused},
+    quoted::quoted,
+};
+use net_quic::ClusterCa;
+use std::path::Path;
+
+/// Creates the new CA.
+///
+/// # Errors
+/// A refusal if there is no old CA, the new CA has already issued certificates or its key is
+/// unreadable, or a file cannot be written.
+pub(super) fn replace(folder: &Path) -> anyhow::Result<u8> {
+    let file = folder.join("ca.pem");
+    let named = || certificates_in(&file).map_or(0, |all| all.len());
+    let before = named();
+    let key = folder.join("ca.key").display().to_string();
+    let authority = ClusterCa::replace(folder).map_err(|error| {
+        let error = refused(error);
+        match before > 1 && error.to_string().contains(&key) {
+            true => refusal(format!(
+                "{error}. If the key of the new authority is lost or has leaked, delete {key} and repeat this command"
+            )),
+            false => error,
+        }
+    })?;
+    let after = named();
+    let is_resumed = after == before;
+    let if_leaked = format!("If its key has leaked too, delete {key} and repeat this command");
+    if is_resumed && has_renewed(&authority, folder) {
+        return Err(refusal(format!(
+            "nothing was changed: the new authority of an earlier `--replace ca` has issued certificates already. If a later step \
+             was cut off, go on with {} once all nodes and clients have read ca.pem. {if_leaked}",
+            command(folder, "--renew")
+        )));
+    }
+    crate::output::showln!("authorities  {}", file.display());
+    if is_resumed {
+        crate::output::eshowln!(
+            "this goes on with the new authority of an earlier `--replace ca`. {if_leaked}"
+        );
+    }
+    let (others, again) = match after {
+        0..=2 => ("the old authority", ""),
+        _ => (
+            "the earlier authorities",
+            ", also where you have copied it before",
+        ),
+    };
+    crate::output::eshowln!(
+        "{} names {others} and the new one. Copy it to all nodes and clients{again}. {READ_BY}. When all have read it: {}",
+        file.display(),
+        command(folder, "--renew")
+    );
+    Ok(DONE)
+}
+
+/// Whether this CA has issued any certificate in the directory.
+fn has_renewed(authority: &ClusterCa, folder: &Path) -> bool {
+    // Listing fails if there are no certificates.
+    let listing = Listing::of(folder).ok();
+    let files = listing.map(|all| [all.with_keys, all.without_keys].concat());
+    files.into_iter().flatten().any(|file| {
+        // An unreadable file may belong to another program.
+        let chain = certificates_in(&file).unwrap_or_default();
+        let own = chain.first().map(|der| der[..].into());
+        own.is_some_and(|own| authority.has_issued(&own))
+    })
+}
+
+/// Prints the last step if a CA rotation is in progress.
+///
+/// # Errors
+/// A refusal if `ca.pem` cannot be read.
+pub(super) fn after_renewal(folder: &Path) -> anyhow::Result<()> {
+    let trusted = certificates_in(&folder.join("ca.pem")).map_err(refused)?;
+    if trusted.len() > 1 {
+        crate::output::eshowln!(
+            "ca.pem names another authority too. When all nodes and clients use these certificates: {}",
+            command(folder, "--drop-old-ca")
+        );
+    }
+    Ok(())
+}
+
+/// Removes all CAs but the newest.
+///
+/// # Errors
+/// A refusal if a certificate is still from another CA, or a file cannot be written.
+pub(super) fn drop_old(folder: &Path) -> anyhow::Result<u8> {
+    let _locked = lock(folder);
+    let authority = ClusterCa::load(folder).map_err(refused)?;
+    let listing = Listing::of(folder)?;
+    let with_keys = listing.with_keys.iter().map(|file| (file, ""));
+    let without_keys = listing.without_keys.iter().map(|file| {
+        let before = "copy its key here, or remove the certificate if it is no longer used; then ";
+        (file, before)
+    });
+    for (file, before) in with_keys.chain(without_keys) {
+        let chain = certificates_in(file).map_err(refused)?;
+        let own = chain.first().map(|der| der[..].into());
+        if !own.is_some_and(|own| authority.has_issued(&own)) {
+            return Err(refusal(format!(
+                "the certificate in {} is of the old authority, and would be refused: first {before}{}, and take the new ones \
+                 to their machines",
+                file.display(),
+                command(folder, "--renew")
+            )));
+        }
+    }
+    authority.save(folder).map_err(refused)?;
+    let file = folder.join("ca.pem");
+    crate::output::showln!("authority  {}", file.display());
+    crate::output::eshowln!(
+        "{} names the new authority alone. Copy it to all nodes and clients, which trust the old one until then. {READ_BY}",
+        file.display()
+    );
+    Ok(DONE)
+}
+
+fn command(folder: &Path, flag: &str) -> String {
+    let folder = folder.to_string_lossy();
+    format!(
+        "`{} certs {} {flag}`",
+        crate::program::name(),
+        quoted(&folder)
+    )
+}

@@ -1,0 +1,33 @@
+//! Matches the names that people type against known names.
+
+/// Which of `names` a word means, exactly or in another usual spelling.
+pub fn known<'a>(word: &str, names: &[&'a str]) -> Option<&'a str> {
+    let exact = names.iter().find(|name| **name == word);
+    let alike = || names.iter().find(|name| plain(name) == plain(word));
+    exact.or_else(alike).copied()
+}
+
+/// A name without the differences between usual spellings: `Multi-Paxos`, `2PC`, `two-phase commit`.
+fn plain(name: &str) -> String {
+    let letters = name.chars().filter(|letter| letter.is_alphanumeric());
+    let name: String = letters.flat_map(char::to_lowercase).collect();
+    let name = name.trim_end_matches("commit");
+    match name {
+        "2pc" | "2phase" => "twophase".to_owned(),
+        "3pc" | "3phase" => "threephase".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// `; did you mean …?` when a word is similar to a known one; otherwise empty.
+pub fn meant<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    let word = word.to_lowercase();
+    let near = |known: &'a str| (strsim::damerau_levenshtein(&word, known), known);
+    // Up to a third of the letters may be wrong.
+    match known.into_iter().map(near).min() {
+        Some((far, known)) if far <= (word.chars().count() / 3).max(1) => {
+            format!("; did you mean {known}?")
+        }
+        _ => String::new(),
+    }
+}

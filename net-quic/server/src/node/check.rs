@@ -1,0 +1,370 @@
+//! `node --check`: verifies that a node would start and that its peers would accept it, without
+//! starting it. It writes nothing, and releases the node's addresses immediately.
+
+use super::{
+    config::{Config, Joins},
+    data_folder::{advice, lost_disk, other_disk},
+    format::keeps_data,
+    references::{not_a_member, unlisted_leaders, unresolved_hosts},
+    serve::link,
+    stored::{check_number, explain},
+};
+use crate::{
+    exit_status::{DONE, REFUSED, one_line},
+    program,
+};
+use consensus_core::{
+    Members, NodeId, QuorumError,
+    runtime::Runnable,
+    storage::wal::{self, FileSystem as _, Inspection, OpenError, RealFileSystem},
+};
+use consensus_node_core::{placement::PlacedVisitor, registry::Registry};
+use net_quic::{
+    Identity, Role,
+    node::{self, StartError},
+};
+use rustix::{fs::Access, io::Errno};
+use std::{
+    net::{TcpListener, UdpSocket},
+    path::Path,
+};
+
+/// The command.
+///
+/// # Errors
+/// A refusal when the file is no configuration.
+pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
+    let (mut config, mut problems) = Config::parse(file)?;
+    super::name_algorithm::<R>(&mut config);
+    protocol::<R>(&config, &mut problems);
+    let can_rejoin = super::can_rejoin::<R>(&config);
+    problems.extend(config.shared_address(super::holds_groups::<R>(&config.algorithm)));
+    let log = identity(file, &config, can_rejoin, &mut problems);
+    if let Some(log) = &log {
+        let found = stored::<R>(&config, log).map(|problem| advice(problem, can_rejoin));
+        // Both may find that the file is older than the disk.
+        let found = found.filter(|problem| !problems.contains(problem));
+        problems.extend(found);
+    }
+    problems.extend(link(&config).err().map(|error| error.to_string()));
+    problems.extend(taken_addresses(&config));
+    let mut warnings = unresolved_hosts(&config);
+    preferred_leaders::<R>(&config, log.as_ref(), &mut problems, &mut warnings);
+    for warning in &warnings {
+        crate::output::eshowln!("warning: {}: {warning}", file.display());
+    }
+    for problem in &problems {
+        crate::output::eshowln!("problem: {}: {problem}", file.display());
+    }
+    if !problems.is_empty() {
+        return Ok(REFUSED);
+    }
+    crate::output::showln!("{}: node {} would start", file.display(), config.node);
+    Ok(DONE)
+}
+
+/// What a start can refuse before it opens the log, which counts it.
+///
+/// # Errors
+/// What is wrong.
+pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), String> {
+    let problems = certificate(config, identity).into_iter();
+    let problems = problems.chain(link(config).err().map(|error| error.to_string()));
+    let problems: Vec<_> = problems.chain(taken_addresses(config)).collect();
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(problems.join("; ")),
+    }
+}
+
+/// The problems of addresses at which this node cannot listen. While it runs it has them itself.
+fn taken_addresses(config: &Config) -> Vec<String> {
+    let nodes = UdpSocket::bind(config.listen).map(drop);
+    let monitor = config
+        .monitor
+        .map(|at| (at, TcpListener::bind(at).map(drop)));
+    let tried = [(config.listen, nodes)].into_iter().chain(monitor);
+    let taken = tried.filter_map(|(address, tried)| Some((address, tried.err()?)));
+    let taken = taken.map(|(address, error)| {
+        format!(
+            "cannot listen at {address}: {error}; stop the process that does, or configure another address"
+        )
+    });
+    let taken: Vec<_> = taken.collect();
+    match taken.is_empty() || runs(config) {
+        true => Vec::new(),
+        false => taken,
+    }
+}
+
+/// The problem of a certificate that is another node's, or that the node's own lists revoke.
+fn certificate(config: &Config, identity: &Identity) -> Option<String> {
+    let (file, role) = (config.identity.certificate.display(), identity.name().role);
+    if role != Role::Node(NodeId(config.node)) {
+        let node = config.node;
+        return Some(format!(
+            "{file} is the certificate of {role}, and this is node {node}"
+        ));
+    }
+    let error = identity.verify().err()?;
+    Some(format!("{file}: {error}"))
+}
+
+/// Reads the members of the node's first group from its log.
+struct StoredMembers<'a> {
+    config: &'a Config,
+    log: &'a Inspection,
+    members: Option<Vec<NodeId>>,
+}
+
+impl PlacedVisitor for StoredMembers<'_> {
+    fn visit<A: Runnable>(&mut self, options: A::Options) {
+        if let (Ok(founders), Some(group)) = (founders(self.config), self.config.group_ids().next())
+        {
+            self.members = node::stored_members::<A>(self.log, group, &founders, &options);
+        }
+    }
+}
+
+/// Checks that every preferred leader is a member. Members that were added later are not in the
+/// file, but in the log.
+fn preferred_leaders<R: Registry>(
+    config: &Config,
+    log: Option<&Inspection>,
+    problems: &mut Vec<String>,
+    warnings: &mut Vec<String>,
+) {
+    let unlisted = unlisted_leaders(config);
+    if unlisted.is_empty() {
+        return;
+    }
+    let members = match log {
+        _ if !super::holds_groups::<R>(&config.algorithm) => Some(Vec::new()),
+        Some(log) => {
+            let mut stored = StoredMembers {
+                config,
+                log,
+                members: None,
+            };
+            super::visit::<R>(config, &mut stored);
+            // A node that has joined may not have received any membership yet.
+            let is_complete = |members: &Vec<_>| members.contains(&NodeId(config.node));
+            stored.members.filter(is_complete)
+        }
+        None => None,
+    };
+    for node in unlisted {
+        match &members {
+            Some(members) if members.contains(&node) => {}
+            Some(_) => problems.push(not_a_member(node)),
+            None => warnings.push(format!(
+                "preferred_leaders names node {node}, which is not a [[peer]], and this node has \
+                 no log that lists the members: check the number"
+            )),
+        }
+    }
+}
+
+/// Whether the node runs already: then it is the one that listens there.
+fn runs(config: &Config) -> bool {
+    let lock = config.data.join("lock");
+    let is_locked = lock.exists() && matches!(RealFileSystem.lock(&lock), Ok(None));
+    is_locked || matches!(RealFileSystem.lock_dir(&config.data), Ok(None))
+}
+
+/// Whether the protocol accepts these members with these options.
+struct Tries<'a> {
+    config: &'a Config,
+    founders: Option<Members>,
+    problems: &'a mut Vec<String>,
+}
+
+impl PlacedVisitor for Tries<'_> {
+    fn visit<A: Runnable>(&mut self, mut options: A::Options) {
+        let node = NodeId(self.config.node);
+        if self.config.supervisor.is_some() {
+            let applied = program::apply_options(self.config, &mut options);
+            self.problems.extend(applied.err());
+        }
+        if let Some(founders) = &self.founders
+            && let Err(why) = A::config(&options, founders, node)
+        {
+            self.problems.push(why);
+        }
+    }
+}
+
+fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
+    let name = &config.algorithm[..];
+    if program::is_baseline(name) {
+        return;
+    }
+    if !R::names().contains(&name) {
+        let known = R::names().join(", ");
+        return problems.push(format!("algorithm `{name}` is none of {known}"));
+    }
+    problems.extend(super::misplaced::<R>(config));
+    let may_join = match config.joins {
+        Joins::Founds => true,
+        Joins::New => super::holds_groups::<R>(name),
+        Joins::Again(_) => super::can_rejoin::<R>(config),
+    };
+    if !may_join {
+        problems.push(format!("joins: {name} takes in no nodes"));
+    }
+    problems.extend(config.cannot_join());
+    let founders = founders(config);
+    // Other errors in the list have been reported with the file itself.
+    if let Err(error @ QuorumError::TooMany(_)) = &founders {
+        problems.push(error.to_string());
+    }
+    let mut tries = Tries {
+        config,
+        founders: founders.ok(),
+        problems: &mut *problems,
+    };
+    if !super::visit::<R>(config, &mut tries) {
+        problems.push(super::no_coordinator(config));
+    }
+}
+
+/// The founders as a start of the node would pass them.
+fn founders(config: &Config) -> Result<Members, QuorumError> {
+    let named = config.peers.iter().map(|peer| NodeId(peer.node));
+    let joined = config.joins != Joins::Founds;
+    Members::new(named.filter(|node| !joined || node.0 != config.node))
+}
+
+/// Whether replicas could start on what the folder has of them.
+struct Compares<'a> {
+    config: &'a Config,
+    log: &'a Inspection,
+    found: Result<(), StartError>,
+}
+
+impl PlacedVisitor for Compares<'_> {
+    fn visit<A: Runnable>(&mut self, options: A::Options) {
+        // Other errors in the list have been reported with the file itself.
+        if let Ok(founders) = founders(self.config) {
+            let groups = self.config.group_ids();
+            self.found = node::check_stored::<A>(self.log, groups, &founders, &options);
+        }
+    }
+}
+
+/// What contradicts the configuration in a log that is sound.
+fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
+    if config.groups > super::GROUPS_MAX {
+        // It has been reported, and they would all be looked for.
+        return None;
+    }
+    let groups = match node::stored_groups(log) {
+        Ok(groups) => groups,
+        Err(error) => return Some(one_line(&error.into())),
+    };
+    if let Err(error) = check_number(config, groups) {
+        return Some(one_line(&error));
+    }
+    let mut compares = Compares {
+        config,
+        log,
+        found: Ok(()),
+    };
+    super::visit::<R>(config, &mut compares);
+    let found = compares.found.err();
+    // A node that runs may have replaced its snapshot since the log was read.
+    let found = found.filter(|error| !matches!(error, StartError::Snapshots(_)) || !runs(config));
+    found.map(|error| explain(config, error))
+}
+
+/// Returns the node's log, if it belongs to this node and is sound.
+fn identity(
+    file: &Path,
+    config: &Config,
+    can_rejoin: bool,
+    problems: &mut Vec<String>,
+) -> Option<Inspection> {
+    let files = &config.identity;
+    let found = Identity::problems(&files.certificate, &files.key, &files.authority);
+    if !found.is_empty() {
+        problems.extend(found.into_iter().map(|error| one_line(&error.into())));
+        return None;
+    }
+    let identity = match files.load() {
+        Ok(identity) => identity,
+        Err(error) => {
+            problems.push(one_line(&error.into()));
+            return None;
+        }
+    };
+    problems.extend(certificate(config, &identity));
+    if !keeps_data(config) {
+        return None;
+    }
+    let who = wal::Identity {
+        cluster: identity.name().cluster,
+        node: NodeId(config.node),
+    };
+    let mut found = Vec::new();
+    let log = data(file, config, who, can_rejoin, &mut found);
+    let found = found.into_iter();
+    problems.extend(found.map(|problem| advice(problem, can_rejoin)));
+    log
+}
+
+/// The problem of a data folder in which a start cannot write. Where the node was run as root, some of it is root's.
+fn unwritable(dir: &Path) -> Option<String> {
+    let advice = "it has to belong to the user who runs the node, on a disk that can be written and gives locks";
+    let lock = dir.join("lock");
+    if lock.exists()
+        && let Err(error) = RealFileSystem.lock(&lock)
+    {
+        return Some(format!("cannot lock {}: {error}; {advice}", lock.display()));
+    }
+    let mut folders = [dir.to_owned(), dir.join("snapshots"), dir.join("groups")].into_iter();
+    folders.find_map(|folder| {
+        let access = Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK;
+        let error = rustix::fs::access(&folder, access).err()?;
+        let folder = folder.display();
+        (error != Errno::NOENT).then(|| format!("cannot write in {folder}: {error}; {advice}"))
+    })
+}
+
+fn data(
+    file: &Path,
+    config: &Config,
+    who: wal::Identity,
+    can_rejoin: bool,
+    problems: &mut Vec<String>,
+) -> Option<Inspection> {
+    let dir = &config.data;
+    let problem = match wal::whose(dir) {
+        Err(OpenError::NotFormatted { .. }) if config.disk.is_some() => {
+            let lost = config.disk.map(|disk| disk.0).unwrap_or_default();
+            Some(lost_disk(file, config, lost, can_rejoin))
+        }
+        Err(error) => Some(one_line(&error.into())),
+        Ok((found, _)) if found != who => {
+            let (node, cluster) = (found.node, found.cluster);
+            let dir = dir.display();
+            Some(format!(
+                "{dir} belongs to node {node} of cluster {cluster}: put the right folder back, or name another"
+            ))
+        }
+        Ok((_, disk)) => {
+            problems.extend(other_disk(config, disk, can_rejoin));
+            problems.extend(unwritable(dir));
+            None
+        }
+    };
+    if let Some(problem) = problem {
+        problems.push(problem);
+        return None;
+    }
+    let log = wal::inspect(dir).and_then(|mut log| match log.problem.take() {
+        Some(error) => Err(error),
+        None => Ok(log),
+    });
+    log.map_err(|error| problems.push(one_line(&error.into())))
+        .ok()
+}

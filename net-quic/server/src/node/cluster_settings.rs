@@ -1,0 +1,154 @@
+//! Compares a configuration file with the settings that running nodes report, before a command
+//! acts on that file. Running nodes compare their settings with each other by themselves.
+
+use super::config::Config;
+use crate::exit_status::refusal;
+use consensus_core::{NodeId, runtime::Runnable};
+use consensus_node_core::{placement::PlacedVisitor, registry::Registry};
+use net_quic::{Client, node};
+use serde_json::Value;
+use std::{collections::BTreeMap, path::Path, time::Duration};
+use tokio::task::JoinSet;
+
+/// The name under which nodes compare their number of groups, which decides where each key is.
+pub(super) const GROUPS: &str = "groups";
+
+/// Only a cluster without a majority, or with a difference, makes a command wait this long.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Values = BTreeMap<String, String>;
+
+/// Checks that the nodes have as many groups as `config`, by which a client routes its keys.
+///
+/// # Errors
+/// A refusal that names the setting.
+pub(crate) async fn check_routing(
+    file: &Path,
+    config: &Config,
+    client: &Client,
+) -> anyhow::Result<()> {
+    let expected = [(GROUPS.to_owned(), config.groups.to_string())];
+    check(file, client, &expected.into()).await
+}
+
+/// Checks every setting that a node started with `config` would compare with its peers.
+///
+/// # Errors
+/// A refusal that names the setting.
+pub(super) async fn check_all<R: Registry>(
+    file: &Path,
+    config: &Config,
+    client: &Client,
+) -> anyhow::Result<()> {
+    struct Collect(Values);
+    impl PlacedVisitor for Collect {
+        fn visit<A: Runnable>(&mut self, options: A::Options) {
+            self.0 = node::cluster_settings::<A>(&options);
+        }
+    }
+    // With another number of groups, the nodes may not have the group that is asked next.
+    check_routing(file, config, client).await?;
+    let mut expected = Collect(Values::new());
+    super::visit::<R>(config, &mut expected);
+    let group = config.group_ids().next().unwrap_or_default();
+    check(file, &client.group(group), &expected.0).await
+}
+
+async fn check(file: &Path, client: &Client, expected: &Values) -> anyhow::Result<()> {
+    let mut requests = JoinSet::new();
+    for node in client.nodes() {
+        let client = client.clone();
+        requests.spawn(async move {
+            let text = client.inspect(node, REPLY_TIMEOUT).await.ok()?;
+            Some((node, serde_json::from_str::<Value>(&text).ok()?))
+        });
+    }
+    let mut tally = Tally::new(requests.len());
+    while let Some(reply) = requests.join_next().await {
+        if let Ok(Some((node, status))) = reply
+            && tally.add(node, &status, expected)
+        {
+            break;
+        }
+    }
+    match tally.difference() {
+        Some(difference) => Err(refusal(format!(
+            "{}: {difference}: correct the file, or use that of another node",
+            file.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The replies so far. The file may be that of a misconfigured node, so one node that agrees with it
+/// is not always enough.
+struct Tally {
+    nodes: usize,
+    /// Nodes that report no other value. Releases before 0.1.2 report none at all.
+    compatible: usize,
+    differences: Vec<String>,
+}
+
+impl Tally {
+    const fn new(nodes: usize) -> Self {
+        Self {
+            nodes,
+            compatible: 0,
+            differences: Vec::new(),
+        }
+    }
+
+    /// Adds a node's status. Returns whether the other nodes need not be waited for.
+    fn add(&mut self, node: NodeId, status: &Value, expected: &Values) -> bool {
+        let difference = expected.iter().find_map(|(name, here)| {
+            let there = status["settings"][name].as_str();
+            let there = there.filter(|there| there != here)?.escape_debug();
+            Some(format!(
+                "the setting `{name}` is {here} in this file and {there} on node {node}"
+            ))
+        });
+        if let Some(difference) = difference {
+            self.differences.push(difference);
+            return 2 * self.differences.len() > self.nodes;
+        }
+        self.compatible += 1;
+        // A file may list nodes that were removed long ago, so that no majority of them replies.
+        let count = |field: &str| status[field].as_array().map(Vec::len);
+        let speaks_for_peers = count("settings_differ") == Some(0) && count("connected") > Some(0);
+        speaks_for_peers || 2 * self.compatible > self.nodes
+    }
+
+    fn difference(mut self) -> Option<String> {
+        let is_outvoted = self.differences.len() >= self.compatible;
+        self.differences.pop().filter(|_| is_outvoted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// How many of three nodes' replies are needed, and the result for a file with `groups = 4`.
+    fn outcome(replies: &[&Value]) -> (usize, Option<String>) {
+        let expected = [(GROUPS.to_owned(), "4".to_owned())].into();
+        let mut tally = Tally::new(3);
+        let mut replies = (1..).map(NodeId).zip(replies);
+        let last = replies.position(|(node, status)| tally.add(node, status, &expected));
+        (last.map_or(3, |last| last + 1), tally.difference())
+    }
+
+    #[test]
+    fn a_file_is_judged_by_the_majority_of_the_nodes() {
+        let status = |groups: &str, differences: &[&str]| json!({"settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
+        let (healthy, older) = (status("4", &[]), json!({"connected": [9]}));
+        let (equal, other) = (status("4", &["…"]), status("3", &["…"]));
+        assert_eq!(outcome(&[&healthy]), (1, None));
+        assert_eq!(outcome(&[&older, &older]), (2, None));
+        assert_eq!(outcome(&[&other, &equal, &equal]), (3, None));
+        assert_eq!(outcome(&[]), (3, None));
+        let named = "the setting `groups` is 4 in this file and 3 on node 3";
+        assert_eq!(outcome(&[&equal, &other, &other]), (3, Some(named.into())));
+        assert!(outcome(&[&older, &other]).1.is_some());
+    }
+}

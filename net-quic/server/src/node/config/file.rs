@@ -1,0 +1,223 @@
+//! Reads a node's configuration file and checks it.
+
+use super::{Config, Joins};
+use crate::{
+    exit_status::{refusal, refused},
+    node::GROUPS_MAX,
+};
+use anyhow::Context as _;
+use consensus_core::{quantity, text};
+use net_quic::HostAddress;
+use std::{fs, net::ToSocketAddrs as _, ops::Range, path::Path, time::Duration};
+
+/// Much longer than a sync takes, and much shorter than clients wait.
+pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(100);
+
+impl Config {
+    /// Reads a file and makes its paths absolute.
+    ///
+    /// # Errors
+    /// A refusal that names the file and everything that is wrong with it.
+    pub fn read(file: &Path) -> anyhow::Result<Self> {
+        let (config, problems) = Self::parse(file)?;
+        if problems.is_empty() {
+            return Ok(config);
+        }
+        Err(refusal(format!(
+            "{}: {}",
+            file.display(),
+            problems.join("; ")
+        )))
+    }
+
+    /// Reads a file, and returns its contradictions with it.
+    ///
+    /// # Errors
+    /// A refusal when the file is no configuration at all.
+    pub fn parse(file: &Path) -> anyhow::Result<(Self, Vec<String>)> {
+        let text = fs::read(file)
+            .map_err(anyhow::Error::new)
+            .and_then(|bytes| Ok(text::read(&bytes)?))
+            .with_context(|| format!("cannot read {}", file.display()))
+            .map_err(refused)?;
+        let mut config: Self = toml::from_str(&text).map_err(|error| {
+            let (file, sentence) = (
+                file.display(),
+                sentence(error.message(), error.span(), &text),
+            );
+            refusal(format!("{file}: {sentence}{}", misplaced(error.message())))
+        })?;
+        let mut problems = config.problems();
+        problems.extend(config.problem_of_own_name(&text));
+        let folder = file.parent().unwrap_or(Path::new(""));
+        problems.extend(config.problems_of_paths(folder));
+        for path in [
+            &mut config.data,
+            &mut config.identity.certificate,
+            &mut config.identity.key,
+            &mut config.identity.authority,
+        ] {
+            *path = folder.join(&*path);
+        }
+        if let Some(path) = &mut config.identity.revoked {
+            *path = folder.join(&*path);
+        }
+        Ok((config, problems))
+    }
+
+    /// The contradictions in this configuration.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if self.node == 0 {
+            problems.push("node = 0: nodes are numbered from 1".to_owned());
+        }
+        if self.calls_open == Some(0) {
+            problems.push("calls_open = 0: the node would refuse every call".to_owned());
+        }
+        if self.clients == Some(0) {
+            problems.push("clients = 0: the node would turn every client away".to_owned());
+        }
+        let delay = self.commit_delay.map_or(Duration::ZERO, Into::into);
+        if delay > COMMIT_DELAY_MAX {
+            problems.push(format!(
+                "commit_delay = {delay:?}: clients would give up before; at most {COMMIT_DELAY_MAX:?}"
+            ));
+        }
+        problems.extend(self.problems_of_groups());
+        if self.supervisor.is_some() {
+            if !self.peers.is_empty() {
+                problems.push("a supervisor tells the peers, so there is no [[peer]]".to_owned());
+            }
+            return problems;
+        }
+        if !self.options.is_empty() {
+            problems.push("[options] is for nodes that `cluster` starts; remove it".to_owned());
+        }
+        if self.listen.port() == 0 {
+            problems.push("listen: without a supervisor nobody would learn the port".to_owned());
+        }
+        let mut nodes: Vec<_> = self.peers.iter().map(|peer| peer.node).collect();
+        nodes.sort_unstable();
+        if let Some(twice) = nodes.windows(2).find(|pair| pair[0] == pair[1]) {
+            problems.push(format!("node {} has two [[peer]] entries", twice[0]));
+        }
+        // Its own address matters only when the node has to announce it.
+        let others = self.peers.iter().filter(|peer| peer.node != self.node);
+        problems.extend(others.filter_map(|peer| peer.host().err()));
+        if self.joins == Joins::Founds && !nodes.contains(&self.node) {
+            problems.push(format!(
+                "no [[peer]] for node {} itself: list every node of the cluster",
+                self.node
+            ));
+        }
+        problems
+    }
+}
+
+impl Config {
+    /// Many machines resolve their own name to a loopback address, such as 127.0.1.1. A node that listens there reaches no other
+    /// machine, and none reaches it. `text`: the file, which has the name.
+    fn problem_of_own_name(&self, text: &str) -> Option<String> {
+        if self.supervisor.is_some() || !self.listen.ip().is_loopback() {
+            return None;
+        }
+        let file: toml::Table = toml::from_str(text).ok()?;
+        let listen: HostAddress = file.get("listen")?.as_str()?.parse().ok()?;
+        let name = listen.name()?;
+        let others = self.others();
+        let far = others.values().find(|other| is_elsewhere(other))?;
+        Some(format!(
+            "listen = \"{listen}\": `{name}` is {} here, where {far} cannot reach it: write \"[::]:{}\"",
+            self.listen.ip(),
+            self.listen.port()
+        ))
+    }
+
+    /// Without these a folder is made that is called `~`. Where there is one, it is meant.
+    fn problems_of_paths(&self, folder: &Path) -> Vec<String> {
+        let identity = &self.identity;
+        let named = [
+            ("data", Some(&self.data)),
+            ("certificate", Some(&identity.certificate)),
+            ("key", Some(&identity.key)),
+            ("authority", Some(&identity.authority)),
+            ("revoked", identity.revoked.as_ref()),
+        ];
+        let named = named
+            .into_iter()
+            .filter_map(|(key, path)| Some((key, path?.display())));
+        let named = named.map(|(key, path)| (key, path.to_string()));
+        let unknown =
+            named.filter(|(_, path)| path.starts_with('~') && !folder.join(path).exists());
+        let problem = |(key, path)| {
+            format!(
+                "{key} = \"{path}\": only a shell knows `~`: write the whole path, or `./{path}` for a folder of that name"
+            )
+        };
+        unknown.map(problem).collect()
+    }
+
+    fn problems_of_groups(&self) -> Option<String> {
+        match self.joins {
+            _ if self.groups == 0 => Some("groups = 0: a node has at least one".to_owned()),
+            _ if self.groups > GROUPS_MAX => Some(format!(
+                "groups = {}: keys are spread over {GROUPS_MAX} at most",
+                self.groups
+            )),
+            // Each replica is known by its disk instead.
+            Joins::Again(_) if self.groups > 1 => Some(format!(
+                "groups = {}: `joins` has no entry to name; write joins = \"new\"",
+                self.groups
+            )),
+            _ => None,
+        }
+    }
+}
+
+/// Whether this machine would look for a node on another one. False where a name cannot be resolved at the moment.
+fn is_elsewhere(host: &HostAddress) -> bool {
+    let found = host.to_string().to_socket_addrs();
+    found.is_ok_and(|mut found| found.any(|address| !address.ip().is_loopback()))
+}
+
+/// A TOML error in one line: its line number and message, without the excerpt of the file.
+pub(super) fn sentence(message: &str, span: Option<Range<usize>>, text: &str) -> String {
+    let message = message.lines().collect::<Vec<_>>().join(", ");
+    let Some(before) = span.and_then(|span| text.get(..span.start)) else {
+        return message;
+    };
+    let index = before.matches('\n').count();
+    let advice = text.lines().nth(index).and_then(missing_quotes);
+    format!(
+        "line {}: {message}{}",
+        index + 1,
+        advice.unwrap_or_default()
+    )
+}
+
+/// Advice for a line such as `commit_delay = 2ms`, whose value TOML takes for a malformed number.
+fn missing_quotes(line: &str) -> Option<String> {
+    let (key, value) = line.split('#').next()?.split_once('=')?;
+    let (key, value) = (key.trim(), value.trim());
+    let is_quantity = quantity::duration(value).is_ok()
+        || quantity::size(value).is_ok()
+        || quantity::count(value).is_ok();
+    let has_unit = value.ends_with(char::is_alphabetic);
+    (is_quantity && has_unit).then(|| format!("; write {key} = \"{value}\""))
+}
+
+/// The way out for a setting that was added below a table, such as at the end of the file. Otherwise empty.
+fn misplaced(message: &str) -> String {
+    let key = message.strip_prefix("unknown field `");
+    let Some((key, _)) = key.and_then(|rest| rest.split_once('`')) else {
+        return String::new();
+    };
+    // A key that belongs at the top is refused there for another reason, such as its value.
+    let alone = toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
+    match alone.try_into::<Config>() {
+        Err(error) if !error.message().starts_with("unknown field") => {
+            format!(". `{key}` is a setting of the node: write it above `[identity]`")
+        }
+        _ => String::new(),
+    }
+}

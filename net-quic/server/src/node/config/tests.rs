@@ -1,0 +1,442 @@
+//! Configuration files as operators and their editors write them.
+
+use super::*;
+use std::{fs, path::Path, time::Duration};
+
+const GOOD: &str = r#"
+algorithm = "paxos"
+node = 1
+listen = "127.0.0.1:4700"
+data = "data"
+[identity]
+certificate = "node-1.pem"
+key = "/etc/node-1.key"
+authority = "ca.pem"
+[[peer]]
+node = 1
+address = "127.0.0.1:4700"
+"#;
+
+fn read(name: &str, text: &str) -> anyhow::Result<Config> {
+    let file = std::env::temp_dir().join(format!("xtask-{}-{name}.toml", std::process::id()));
+    fs::write(&file, text).expect("the folder is ours");
+    let config = Config::read(&file);
+    fs::remove_file(&file).expect("it is there");
+    config
+}
+
+#[test]
+fn relative_paths_are_relative_to_the_file() {
+    let config = read("paths", GOOD).expect("it is good");
+    assert_eq!(config.data, std::env::temp_dir().join("data"));
+    assert_eq!(config.identity.key, Path::new("/etc/node-1.key"));
+    assert_eq!(config.durability, Durability::Fsync);
+}
+
+#[test]
+fn a_wrong_file_is_one_line_that_says_what_and_where() {
+    for (name, from, to, says) in [
+        (
+            "missing",
+            "node = 1\nlisten",
+            "listen",
+            "missing field `node`",
+        ),
+        (
+            "unknown",
+            "data =",
+            "date =",
+            "line 5: unknown field `date`",
+        ),
+        (
+            "zero",
+            "node = 1\nlisten",
+            "node = 0\nlisten",
+            "numbered from 1",
+        ),
+        (
+            "alone",
+            "[[peer]]\nnode = 1",
+            "[[peer]]\nnode = 2",
+            "no [[peer]] for node 1",
+        ),
+        (
+            "no group",
+            "node = 1\nlisten",
+            "groups = 0\nnode = 1\nlisten",
+            "groups = 0: a node has at least one",
+        ),
+        (
+            "no clients",
+            "node = 1\nlisten",
+            "clients = 0\nnode = 1\nlisten",
+            "would turn every client away",
+        ),
+        (
+            "a delay longer than clients wait",
+            "node = 1\nlisten",
+            "commit_delay = \"5s\"\nnode = 1\nlisten",
+            "at most 100ms",
+        ),
+        (
+            "an entry for several groups",
+            "node = 1\nlisten",
+            "groups = 3\njoins = { again = 7 }\nnode = 1\nlisten",
+            "write joins = \"new\"",
+        ),
+        (
+            "port",
+            "4700\"\ndata",
+            "0\"\ndata",
+            "nobody would learn the port",
+        ),
+        (
+            "listen",
+            "127.0.0.1:4700\"\ndata",
+            "here\"\ndata",
+            "line 4: `here` has no port",
+        ),
+        (
+            "everywhere",
+            "[[peer]]",
+            "[[peer]]\nnode = 2\naddress = \"0.0.0.0:4700\"\n[[peer]]",
+            "[[peer]] of node 2: `0.0.0.0:4700` is an address to listen at",
+        ),
+        (
+            "no port",
+            "[[peer]]",
+            "[[peer]]\nnode = 2\naddress = \"db2:0\"\n[[peer]]",
+            "[[peer]] of node 2: `db2:0` has no port",
+        ),
+        (
+            "a setting at the end",
+            "[[peer]]\nnode = 1\n",
+            "[[peer]]\nmonitor = \"localhost:9464\"\nnode = 1\n",
+            "write it above `[identity]`",
+        ),
+        (
+            "a path for a shell",
+            "\"data\"",
+            "\"~/data\"",
+            "only a shell knows `~`: write the whole path",
+        ),
+        (
+            "a file for a shell",
+            "/etc/node-1.key",
+            "~/node-1.key",
+            "key = \"~/node-1.key\": only a shell",
+        ),
+    ] {
+        let text = GOOD.replacen(from, to, 1);
+        assert_ne!(text, GOOD, "{name}");
+        let error = read(name, &text).expect_err(name).to_string();
+        assert!(error.contains(says), "{error}");
+        assert_eq!(error.lines().count(), 1, "{error}");
+    }
+}
+
+#[test]
+fn values_take_the_units_of_flags() {
+    let lines =
+        "snapshot_bytes = \"64MiB\"\nclients = \"2k\"\ncalls_open = 1_000\nidle_poll = \"1.5 us\"";
+    let config = read("units", &format!("{lines}{GOOD}")).expect("it is good");
+    assert_eq!(config.snapshot_bytes, 64 << 20);
+    assert_eq!(
+        (config.clients, config.calls_open),
+        (Some(2000), Some(1000))
+    );
+    assert_eq!(
+        config.idle_poll.map(String::from).as_deref(),
+        Some("1500ns")
+    );
+}
+
+#[test]
+fn an_error_in_a_quantity_shows_a_valid_example() {
+    for (line, advice) in [
+        ("snapshot_bytes = 64MiB", "write snapshot_bytes = \"64MiB\""),
+        ("commit_delay = 2ms # batch", "write commit_delay = \"2ms\""),
+        ("snapshot_bytes = \"64M\"", "64MB or 64MiB"),
+        ("snapshot_bytes = -1", "such as 4096 or 64MiB"),
+        ("election_timeout = 500", "500s or 500ms"),
+        ("election_timeout = 1.5", "1.5s or 1.5ms"),
+        ("election_timeout = \"0s\"", "such as 500ms"),
+        ("idle_poll = true", "such as 500ms"),
+        ("clients = \"many\"", "such as 64 or 10k"),
+    ] {
+        let error = read("quantity", &format!("{line}{GOOD}")).expect_err(line);
+        let error = error.to_string();
+        assert!(
+            error.contains("line 1: ") && error.contains(advice),
+            "{error}"
+        );
+        assert_eq!(error.lines().count(), 1, "{error}");
+    }
+}
+
+/// Its list would contain the way out for a setting.
+#[test]
+fn a_key_that_no_table_has_is_not_sent_elsewhere() {
+    let text = GOOD.replacen("authority", "autority", 1);
+    let error = read("typo", &text).expect_err("no such key").to_string();
+    assert!(error.contains("unknown field `autority`"), "{error}");
+    assert!(!error.contains("above `[identity]`"), "{error}");
+}
+
+#[test]
+fn others_are_told_where_they_reach_a_node_and_not_where_it_listens() {
+    let everywhere = GOOD.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
+    let config = read("announced", &everywhere).expect("it is good");
+    let announced = config.announced().map(|host| host.to_string());
+    assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
+    let mut alone = config;
+    alone.peers[0].address = "0.0.0.0:4700".to_owned();
+    assert_eq!(
+        alone.problems(),
+        [""; 0],
+        "as before, it need not be reached"
+    );
+    let why = alone.announced().expect_err("no node is there");
+    assert!(why.contains("to listen at"), "{why}");
+    alone.peers.clear();
+    let why = alone.announced().expect_err("it listens everywhere");
+    assert!(why.starts_with("listen: "), "{why}");
+}
+
+#[test]
+fn leaders_of_many_groups_are_spread_unless_the_file_prefers_some() {
+    let two = "[[peer]]\nnode = 4\naddress = \"127.0.0.1:4704\"\n[[peer]]";
+    let text = GOOD
+        .replacen("node = 1\nlisten", "groups = 3\nnode = 1\nlisten", 1)
+        .replacen("[[peer]]", two, 1);
+    let mut config = read("spread", &text).expect("it is good");
+    let groups: Vec<_> = config.group_ids().collect();
+    assert_eq!(groups, [1, 2, 3].map(GroupId));
+    let weights = |config: &Config| {
+        let voters = config.founders();
+        let weights = groups
+            .iter()
+            .map(|group| config.leader_weights(*group, &voters));
+        weights.collect::<Vec<_>>()
+    };
+    assert_eq!(
+        weights(&config),
+        [1, 4, 1].map(|node| [(NodeId(node), 1)].into())
+    );
+    config.preferred_leaders = vec![4];
+    assert_eq!(
+        weights(&config),
+        [4; 3].map(|node| [(NodeId(node), 1)].into())
+    );
+    config.groups = 1;
+    assert!(
+        config.group_ids().eq([GroupId(0)]),
+        "as clients mean who name none"
+    );
+}
+
+#[test]
+fn host_names_are_taken_for_peers_and_to_listen_at() {
+    let named = GOOD.replace("127.0.0.1:4700", "localhost:4700");
+    let named = format!("monitor = \"localhost:9464\"{named}");
+    let config = read("names", &named).expect("it is good");
+    assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
+    assert_eq!(config.monitor, Some(([127, 0, 0, 1], 9464).into()));
+    let announced = config.announced().map(|host| host.to_string());
+    assert_eq!(announced.as_deref(), Ok("localhost:4700"));
+}
+
+/// Debian has a machine take its own name for 127.0.1.1. The node started, and no other one ever reached it.
+#[test]
+fn a_node_does_not_listen_at_a_name_that_leads_no_other_machine_to_it() {
+    let named = GOOD.replacen("127.0.0.1:4700", "localhost:4700", 1);
+    let listing = |other| format!("{named}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
+    read("all here", &listing("127.0.0.1:4701")).expect("both are on this machine");
+    let error = read("own name", &listing("10.0.0.2:4700")).expect_err("it is elsewhere");
+    let error = error.to_string();
+    assert!(
+        error.contains("where 10.0.0.2:4700 cannot reach it"),
+        "{error}"
+    );
+    assert!(error.contains("write \"[::]:4700\""), "{error}");
+}
+
+#[test]
+fn a_file_is_read_as_editors_save_it() {
+    let expected = read("plain", GOOD).expect("it is good");
+    let file = std::env::temp_dir().join(format!("xtask-{}-saved.toml", std::process::id()));
+    let marked = format!("\u{feff}{GOOD}");
+    let wide = marked.encode_utf16();
+    for bytes in [
+        format!("\u{feff}{GOOD}").into_bytes(),
+        GOOD.replace('\n', "\r\n").into_bytes(),
+        wide.flat_map(u16::to_le_bytes).collect(),
+    ] {
+        fs::write(&file, bytes).expect("the folder is ours");
+        assert_eq!(Config::read(&file).expect("it is good"), expected);
+    }
+    fs::write(&file, b"algorithm = \"\xe4\"").expect("the folder is ours");
+    let error = Config::read(&file).expect_err("Latin 1").to_string();
+    assert!(error.contains("save the file as UTF-8"), "{error}");
+    fs::remove_file(&file).expect("it is there");
+}
+
+#[test]
+fn keys_are_set_once_and_comments_stay() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("node.toml");
+    let text = "algorithm = \"raft\" # Ann’s\n# above\njoins = \"founds\" # beside\n\n[[peer]]\ndisk = \"7\"\n";
+    fs::write(&file, text).expect("a file");
+    for again in [7, 12] {
+        let values = [
+            ("joins", format!("{{ again = {again} }}")),
+            ("disk", "\"5\"".to_owned()),
+        ];
+        set(&file, &values).expect("it is ours");
+    }
+    let written = fs::read_to_string(&file).expect("it is ours");
+    assert_eq!(
+        written,
+        "disk = \"5\"\nalgorithm = \"raft\" # Ann’s\n# above\njoins = { again = 12 } # beside\n\n[[peer]]\ndisk = \"7\"\n"
+    );
+}
+
+#[test]
+fn nodes_are_listed_behind_all_others() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("node.toml");
+    fs::write(&file, GOOD.trim_end()).expect("the folder is ours");
+    let peers = [2, 3].map(|node| Peer {
+        node,
+        address: format!("db{node}:4700"),
+        disk: None,
+    });
+    let joins = [("joins", "{ again = 12 }".to_owned())];
+    set_and_list(&file, &joins, &peers).expect("it is ours");
+    let config = Config::read(&file).expect("it is good");
+    assert_eq!(config.joins, Joins::Again(12));
+    assert_eq!(config.peers[1..], peers);
+
+    let (rest, _) = GOOD.split_once("[[peer]]").expect("it has one");
+    let text = format!("peer = [{{ node = 1, address = \"127.0.0.1:4700\" }}]{rest}");
+    fs::write(&file, &text).expect("the folder is ours");
+    Config::read(&file).expect("it is good");
+    set_and_list(&file, &joins, &peers).expect("an inline list can grow too");
+    assert_eq!(Config::read(&file).expect("it is good").peers[1..], peers);
+}
+
+/// A second value beside the old one would keep the node from its next start.
+#[test]
+fn a_key_is_set_however_it_was_written() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("node.toml");
+    let again = [("joins", "{ again = 12 }".to_owned())];
+    for text in [
+        format!("joins.again = 7{GOOD}"),
+        format!("\"joins\" = \"founds\"{GOOD}"),
+        format!("\"\\u006aoins\" = \"founds\"{GOOD}"),
+        format!("joins = “founds”{GOOD}"),
+        GOOD.replacen("[identity]", "[joins]\nagain = 7\n[identity]", 1),
+    ] {
+        fs::write(&file, &text).expect("the folder is ours");
+        Config::read(&file).expect(&text);
+        rewrite(&file, &["joins"], &[]).expect("it can be set");
+        set(&file, &again).expect("it is ours");
+        assert_eq!(Config::read(&file).expect(&text).joins, Joins::Again(12));
+    }
+}
+
+/// Without the disks of its peers, a node accepts a blank disk in place of one that was lost.
+#[test]
+fn a_key_is_set_beside_values_of_several_lines() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("node.toml");
+    let (rest, _) = GOOD.split_once("[[peer]]").expect("it has one");
+    let text = format!(
+        r#"peer = [
+  {{
+    node = 1,
+    address = "127.0.0.1:4700",
+    disk = "0a",
+  }},
+]
+joins = {{
+  again = 7,
+}}{rest}"#
+    );
+    fs::write(&file, &text).expect("the folder is ours");
+    let before = Config::read(&file).expect("it is good");
+    let values = [
+        ("disk", "\"5\"".to_owned()),
+        ("joins", "{ again = 12 }".to_owned()),
+    ];
+    set(&file, &values).expect("it is ours");
+    let after = Config::read(&file).expect("it is good");
+    assert_eq!(after.peers, before.peers);
+    assert_eq!(after.peers[0].disk, Some(Disk(DiskId(10))));
+    assert_eq!(after.disk, Some(Disk(DiskId(5))));
+    assert_eq!(after.joins, Joins::Again(12));
+}
+
+/// What is copied from a web page may hold a zero-width space.
+#[test]
+fn characters_that_no_one_sees_are_skipped_in_addresses_and_disks() {
+    let text = GOOD.replace(":4700\"", ":4700\u{200b}\"");
+    let text = format!("disk = \"0a\u{200b}\"{text}");
+    let config = read("invisible", &text).expect("it is good");
+    assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
+    let announced = config.announced().map(|host| host.to_string());
+    assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
+    assert_eq!(config.disk, Some(Disk(DiskId(10))));
+}
+
+#[test]
+fn what_a_cluster_writes_a_node_reads() {
+    let mut config = read("round", GOOD).expect("it is good");
+    config.peers.clear();
+    config.supervisor = Some(Supervisor {
+        process: 7,
+        nodes: 3,
+        breaks_disk: true,
+    });
+    config.election_timeout = Some(Duration::from_millis(1_500).into());
+    config.link = Some(Link {
+        seed: 3,
+        commands: vec!["delay 20ms".to_owned()],
+    });
+    let text = toml::to_string(&config).expect("it can be written");
+    assert_eq!(read("again", &text).expect("it can be read"), config);
+}
+
+/// Nodes with host names listen at `[::]`, also on machines where IPv6 is switched off.
+#[test]
+fn a_node_that_listens_everywhere_needs_no_ipv6() {
+    let all = |text: &str, has_v6| {
+        let address = text.parse().expect("an address");
+        values::everywhere(address, || has_v6).to_string()
+    };
+    assert_eq!(all("[::]:4700", true), "[::]:4700");
+    assert_eq!(all("[::]:4700", false), "0.0.0.0:4700");
+    assert_eq!(all("[::1]:4700", false), "[::1]:4700");
+}
+
+/// The error for an unknown key lists all keys.
+#[test]
+fn the_manual_explains_every_key() {
+    let text = GOOD.replacen("data =", "date =", 1);
+    let error = read("keys", &text).expect_err("no such key").to_string();
+    let (_, keys) = error.split_once("expected one of").expect("a list");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let page = fs::read_to_string(page).expect("it is there");
+    let (_, page) = page.split_once("## Configuration").expect("a section");
+    let keys: Vec<_> = keys.split('`').skip(1).step_by(2).collect();
+    assert!(keys.len() > 15, "{error}");
+    for key in keys {
+        let is_there = [
+            format!("`{key}`"),
+            format!("`[{key}]`"),
+            format!("`[[{key}]]`"),
+        ];
+        assert!(is_there.iter().any(|form| page.contains(form)), "{key}");
+    }
+}

@@ -1,0 +1,72 @@
+//! Durations, sizes and counts in a node's configuration file, with the same units as flags.
+
+use crate::flags::value;
+use consensus_core::quantity;
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+use std::time::Duration;
+
+/// A duration with its unit, such as `"2s"`; more than zero.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
+#[serde(into = "String")]
+pub struct Span(Duration);
+
+impl<'de> Deserialize<'de> for Span {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let span = value::span(&text(from)?);
+        span.map(Self).map_err(in_quotes::<D>)
+    }
+}
+
+impl From<Span> for String {
+    /// Uses the largest unit that loses nothing.
+    fn from(span: Span) -> Self {
+        let nanos = span.0.as_nanos();
+        let units = [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000)];
+        let exact = units
+            .into_iter()
+            .find(|(_, size)| nanos.is_multiple_of(*size));
+        let (unit, size) = exact.unwrap_or(("ns", 1));
+        format!("{}{unit}", nanos / size)
+    }
+}
+
+impl From<Span> for Duration {
+    fn from(span: Span) -> Self {
+        span.0
+    }
+}
+
+impl From<Duration> for Span {
+    fn from(span: Duration) -> Self {
+        Self(span)
+    }
+}
+
+/// A number of bytes: `4096` or `"64MiB"`.
+pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    quantity::size(&text(from)?).map_err(in_quotes::<D>)
+}
+
+/// A count: `4096` or `"4k"`.
+pub(super) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
+    let count = quantity::count(&text(from)?).map_err(in_quotes::<D>)?;
+    T::try_from(count).map_err(|_| D::Error::custom(format!("{count} is too large")))
+}
+
+/// A [`count`] for an optional key.
+pub(super) fn some_count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<usize>, D::Error> {
+    count(from).map(Some)
+}
+
+/// A value of any type as text, so that every mistake gets the parser's message and its example.
+fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    Ok(match toml::Value::deserialize(from)? {
+        toml::Value::String(text) => text,
+        other => other.to_string(),
+    })
+}
+
+/// The parser's examples are written as for a flag.
+fn in_quotes<'de, D: Deserializer<'de>>(error: impl std::fmt::Display) -> D::Error {
+    D::Error::custom(format!("{error} (a value with a unit needs quotes)"))
+}

@@ -1,0 +1,136 @@
+//! The node's log on standard error: warnings and errors, or what `RUST_LOG` selects.
+
+use crate::terminal::Terminal;
+use std::env;
+use tracing_subscriber::{
+    EnvFilter,
+    filter::{Directive, LevelFilter},
+};
+
+const VARIABLE: &str = "RUST_LOG";
+/// Crates that log, and the target of traces. Any other word without a level may be a slip.
+const MODULES: [&str; 12] = [
+    "bench",
+    "consensus_core",
+    "consensus_node",
+    "consensus_request",
+    "mio",
+    "net_quic",
+    "quinn",
+    "quinn_proto",
+    "quinn_udp",
+    "rustls",
+    "tokio",
+    "xtask",
+];
+
+/// Begins to log. A slip in `RUST_LOG` keeps no node from starting, and hides no error.
+pub(super) fn start() {
+    let text = env::var_os(VARIABLE).unwrap_or_default();
+    let (filter, slips) = filter(&text.to_string_lossy());
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(Terminal::of_errors().has_colours)
+        .with_writer(std::io::stderr)
+        // A line that cannot be written, because the terminal or the reader of a pipe is gone, is lost. Reporting that
+        // on standard error would panic, and end the node.
+        .log_internal_errors(false)
+        .init();
+    for slip in slips {
+        tracing::warn!("{VARIABLE}: {slip}");
+    }
+}
+
+/// The filter, and what looks like a slip in `text`. Alone that would switch off everything else, errors included.
+fn filter(text: &str) -> (EnvFilter, Vec<String>) {
+    let parts = text.split(',').map(str::trim);
+    let parts = parts.filter(|part| !part.is_empty());
+    let (mut parts, wrong): (Vec<_>, Vec<_>) = parts.partition(|part| is_understood(part));
+    let mut slips: Vec<_> = wrong
+        .iter()
+        .map(|part| {
+            format!(
+                "`{part}` selects nothing: write off, error, warn, info, debug or trace, or one of them for a module, such \
+                 as warn,net_quic=debug"
+            )
+        })
+        .collect();
+    if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
+        let doubtful = parts.iter().filter(|part| is_doubtful(part));
+        slips.extend(doubtful.map(|part| {
+            format!("`{part}` is no level, so it is taken for a module; warnings of all others are shown too")
+        }));
+        if parts.is_empty() || !slips.is_empty() {
+            parts.push("warn");
+        }
+    }
+    let directives: Vec<_> = parts.into_iter().flat_map(with_current_name).collect();
+    (
+        EnvFilter::builder().parse_lossy(directives.join(",")),
+        slips,
+    )
+}
+
+/// Up to release 0.1.1 this crate's modules were in `xtask`, so a directive for `xtask` selects both.
+fn with_current_name(directive: &str) -> impl Iterator<Item = String> {
+    let rest = directive.strip_prefix("xtask");
+    let current = rest.map(|rest| format!("consensus_node{rest}"));
+    current.into_iter().chain([directive.to_owned()])
+}
+
+fn is_understood(part: &str) -> bool {
+    // A span may have fields with any value.
+    part.parse::<Directive>().is_ok() && (part.contains('[') || !part.contains([' ', '\t', ';']))
+}
+
+fn is_doubtful(part: &str) -> bool {
+    let module = part.split("::").next().unwrap_or_default();
+    !part.contains(['[', '=']) && !MODULES.contains(&module)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slip_never_switches_errors_off() {
+        for (text, means) in [
+            ("", "warn"),
+            (" , ", "warn"),
+            ("info ", "info"),
+            ("WARN", "warn"),
+            ("net_quic", "net_quic=trace"),
+            ("quinn::connection", "quinn::connection=trace"),
+            ("own_algorithm=debug", "own_algorithm=debug"),
+        ] {
+            let (filter, slips) = filter(text);
+            assert_eq!((filter.to_string().as_str(), slips.len()), (means, 0));
+        }
+        for (text, module, slips) in [
+            (
+                "warn, consensus_request=trace",
+                "consensus_request=trace",
+                0,
+            ),
+            ("warn,xtask::node=info", "consensus_node::node=info", 0),
+            ("warn,own_algorithm", "own_algorithm=trace", 0),
+            ("own_algorithm", "own_algorithm=trace", 1),
+            ("warning", "warning=trace", 1),
+            ("raft=verbose,net_quic=info", "net_quic=info", 1),
+        ] {
+            let (filter, found) = filter(text);
+            let filter = filter.to_string();
+            let parts: Vec<_> = filter.split(',').collect();
+            assert!(
+                parts.contains(&"warn") && parts.contains(&module),
+                "{filter}"
+            );
+            assert_eq!(found.len(), slips, "{found:?}");
+        }
+        for text in ["raft=verbose", "raft = debug", "info warn", "info;warn"] {
+            let (filter, slips) = filter(text);
+            assert_eq!(filter.to_string(), "warn", "{text}");
+            assert!(slips[0].contains(text), "{slips:?}");
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! `consensus-node node`: one node in the foreground.
+
+mod check;
+mod cluster_settings;
+pub mod config;
+mod data_folder;
+mod format;
+mod identity_reload;
+mod inspection;
+mod log;
+mod references;
+mod rejoin;
+mod reload;
+mod renewal;
+mod replicas;
+mod serve;
+mod stored;
+
+pub(crate) use cluster_settings::check_routing;
+pub(crate) use data_folder::advice;
+pub use format::format;
+pub use inspection::{GroupInspection, Inspection};
+pub use renewal::renew;
+pub use serve::meet;
+
+use crate::{
+    exit_status::{DONE, refusal, refused},
+    flags::NodeFlags,
+    interrupt::ReloadRequests,
+    names, program,
+};
+use config::Config;
+use consensus_core::{Contract, runtime::Runnable};
+use consensus_node_core::{
+    placement::{Coordinator, LogChoices, PlacedVisitor, placed_with},
+    registry::{Registry, Visitor},
+};
+use identity_reload::IdentityReloader;
+use net_quic::Identity;
+use serve::Reloads;
+use std::{any::Any, marker::PhantomData, path::Path, time::Duration};
+
+/// Further groups would have no keys.
+const GROUPS_MAX: u32 = u16::MAX as u32;
+
+/// The algorithm whose participants can be shards.
+pub const SHARDED: &str = "twophase";
+
+/// The command.
+pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
+    // First of all: SIGHUP must not end a node that is still starting or waiting to rejoin.
+    let requests = ReloadRequests::install()?;
+    if flags.check {
+        return check::run::<R>(&flags.config);
+    }
+    let mut config = Config::read(&flags.config)?;
+    name_algorithm::<R>(&mut config);
+    if let Some(supervisor) = config.supervisor.filter(|parent| !parent.is_far()) {
+        crate::supervised::die_with(supervisor.process)?;
+        crate::supervised::take_name();
+    }
+    let is_baseline = program::is_baseline(&config.algorithm);
+    if !is_baseline && !R::names().contains(&config.algorithm.as_str()) {
+        return Err(refusal(format!(
+            "{}: algorithm `{}` is none of {}",
+            flags.config.display(),
+            config.algorithm,
+            R::names().join(", ")
+        )));
+    }
+    log::start();
+    accept_addresses::<R>(&flags.config, &config)?;
+    let reloads = Reloads {
+        requests,
+        identity: IdentityReloader::new(config.identity.clone()),
+    };
+    let identity = config.identity.load().map_err(refused)?;
+    if flags.format {
+        let (cluster, can_rejoin) = (identity.name().cluster, can_rejoin::<R>(&config));
+        return format::run(&flags.config, &config, cluster, can_rejoin);
+    }
+    let wrong = |problem: String| refusal(format!("{}: {problem}", flags.config.display()));
+    if flags.rejoin.is_some() && !can_rejoin::<R>(&config) {
+        return Err(wrong(format!(
+            "--rejoin cannot replace the disk of node {}: put its old data folder back, or {}",
+            config.node,
+            data_folder::newest_copy(&config.algorithm)
+        )));
+    }
+    if is_baseline {
+        let harness = program::harness("a baseline").map_err(wrong)?;
+        return harness.run_baseline(&config, identity);
+    }
+    let problems = misplaced::<R>(&config);
+    if !problems.is_empty() {
+        return Err(wrong(problems.join("; ")));
+    }
+    if !visit::<R>(&config, &mut Nothing) {
+        return Err(wrong(no_coordinator(&config)));
+    }
+    check::before_start(&config, &identity).map_err(wrong)?;
+    // Moves the data folder, so it comes after everything that refuses the configuration.
+    if let Some(operator) = &flags.rejoin {
+        check_cluster_settings::<R>(&flags.config, &config, operator)?;
+        rejoin::readmit(&flags.config, &mut config, operator)?;
+    }
+    if let Some(problem) = config.cannot_join() {
+        return Err(wrong(problem));
+    }
+    let mut run = Run::<R> {
+        parts: Some((config.clone(), identity, flags.clone(), reloads)),
+        result: Ok(DONE),
+        registry: PhantomData,
+    };
+    visit::<R>(&config, &mut run);
+    run.result
+}
+
+/// Rejects a file whose settings differ from those of the cluster that the node wants to rejoin.
+fn check_cluster_settings<R: Registry>(
+    file: &Path,
+    config: &Config,
+    operator: &Path,
+) -> anyhow::Result<()> {
+    crate::operate::run(async {
+        // Readmission reports why there is no client.
+        let Ok(client) = rejoin::client(config, operator) else {
+            return Ok(());
+        };
+        cluster_settings::check_all::<R>(file, config, &client).await
+    })
+}
+
+/// Whether a node can have several groups of this algorithm.
+fn holds_groups<R: Registry>(name: &str) -> bool {
+    struct IsLog(bool);
+    impl Visitor for IsLog {
+        fn visit<A: Runnable>(&mut self) {
+            self.0 = A::CONTRACT == Contract::ReplicatedLog;
+        }
+    }
+    let mut is_log = IsLog(false);
+    R::named(name, &mut is_log);
+    is_log.0
+}
+
+/// Whether the cluster can readmit a node: replicated logs can, and shards, which are such logs.
+fn can_rejoin<R: Registry>(config: &Config) -> bool {
+    holds_groups::<R>(&config.algorithm) || config.shards.is_some()
+}
+
+/// Warns of two nodes at one address where one of them may have been removed from the group.
+///
+/// # Errors
+/// A refusal where the members are fixed.
+fn accept_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result<()> {
+    let can_change = holds_groups::<R>(&config.algorithm);
+    match config.shared_address(can_change) {
+        Some(problem) if can_change => tracing::warn!("{}: {problem}", file.display()),
+        Some(problem) => return Err(refusal(format!("{}: {problem}", file.display()))),
+        None => {}
+    }
+    Ok(())
+}
+
+/// Settings that the algorithm does not have.
+fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
+    let (name, mut problems) = (&config.algorithm, Vec::new());
+    if config.shards.is_some() && name != SHARDED {
+        problems.push(format!("shards is for {SHARDED}; {name} has none"));
+    }
+    if config.election_timeout.is_some() && !config.has_election_timeout() {
+        problems.push(format!(
+            "election_timeout is for raft and multipaxos; {name} elects nobody by it"
+        ));
+    }
+    if config.groups > 1 && !holds_groups::<R>(name) {
+        problems.push(format!(
+            "groups = {} is for replicated logs, such as raft and multipaxos; {name} keeps none",
+            config.groups
+        ));
+    }
+    problems
+}
+
+/// Why [`visit`] has found nothing.
+fn no_coordinator(config: &Config) -> String {
+    let coordinator = Coordinator::from(config.coordinator);
+    let word = coordinator.word();
+    if config.shards.is_some() && coordinator != Coordinator::Together {
+        return format!(
+            "coordinator = \"{word}\" cannot be used with shards: there each transaction is coordinated by a shard"
+        );
+    }
+    let name = &config.algorithm;
+    format!("{name} has no coordinator that could be {word} here")
+}
+
+/// Learns only whether there is something to visit.
+struct Nothing;
+
+impl PlacedVisitor for Nothing {
+    fn visit<A: Runnable>(&mut self, _: A::Options) {}
+}
+
+/// Visits the algorithm of a configuration, with its options. False when its coordinator cannot be where the
+/// configuration places it.
+fn visit<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {
+    let coordinator = Coordinator::from(config.coordinator);
+    let mut choices = LogChoices::default();
+    let snapshot_bytes = usize::try_from(config.snapshot_bytes).unwrap_or(usize::MAX);
+    choices.snapshot_bytes = config.durability().snapshot_bytes(snapshot_bytes);
+    choices.election_timeout = config.election_timeout.map(Duration::from);
+    choices.shards = config.shards;
+    // A node that came later may list none yet.
+    let participants = config.nodes().max(1).saturating_sub(coordinator.nodes());
+    let name = &config.algorithm;
+    participants > 0 && placed_with::<R>(name, coordinator, participants, choices, visitor)
+}
+
+/// The options of a configuration whose algorithm is `A`.
+fn options<R: Registry, A: Runnable>(config: &Config) -> Option<A::Options> {
+    struct Found(Option<Box<dyn Any>>);
+    impl PlacedVisitor for Found {
+        fn visit<A: Runnable>(&mut self, options: A::Options) {
+            self.0 = Some(Box::new(options));
+        }
+    }
+    let mut found = Found(None);
+    visit::<R>(config, &mut found);
+    let options = found.0?.downcast::<A::Options>();
+    options.ok().map(|options| *options)
+}
+
+/// Replaces another usual name of the algorithm in the file, such as `2PC`, by its own.
+fn name_algorithm<R: Registry>(config: &mut Config) {
+    if let Some(name) = names::known(&config.algorithm, &R::names()) {
+        config.algorithm = name.to_owned();
+    }
+}
+
+/// Runs the algorithm of the configuration.
+struct Run<R> {
+    parts: Option<(Config, Identity, NodeFlags, Reloads)>,
+    result: anyhow::Result<u8>,
+    registry: PhantomData<R>,
+}
+
+impl<R: Registry> PlacedVisitor for Run<R> {
+    fn visit<A: Runnable>(&mut self, mut options: A::Options) {
+        if let Some((config, identity, flags, reloads)) = self.parts.take() {
+            self.result = program::apply_options(&config, &mut options)
+                .map_err(refusal)
+                .and_then(|()| serve::run::<R, A>(config, identity, options, &flags, reloads));
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The replicas of a node process: one, or one of each group on a host.
+
+use super::{
+    cluster_settings::GROUPS,
+    config::{Config, Joins},
+    stored::{check_number, explain, keep_number},
+};
+use crate::exit_status::{refusal, refused};
+use consensus_core::{
+    GroupId,
+    runtime::{self, NodeError, Runnable},
+};
+use consensus_node_core::compiled;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use net_quic::node::{Host, HostSettings, ReplicaSettings, RunningNode, Settings};
+use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, task::Poll};
+
+/// So many groups start at a time. A first start waits for several syncs, which the disk carries out together; each takes a thread.
+const STARTS: usize = 16;
+
+/// All replicas of a node; at least one.
+pub(super) struct Replicas<A: Runnable> {
+    all: Vec<(GroupId, RunningNode<A>)>,
+    /// None for a node with one group.
+    host: Option<Host>,
+}
+
+impl<A: Runnable> Replicas<A> {
+    /// Starts what the configuration describes.
+    ///
+    /// # Errors
+    /// A refusal when the disk, the socket or a replica cannot be used.
+    pub(super) async fn start(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
+        // For other algorithms the configuration has been refused. Boxed, or the host would be compiled with this function.
+        if const { compiled::is_hosted::<A>() } && config.groups > 1 {
+            let started: Pin<Box<dyn Future<Output = _>>> =
+                Box::pin(Self::on_host(config, settings));
+            return started.await;
+        }
+        check_number(config, []).map_err(refused)?;
+        let node = compiled::start(settings).await;
+        let node = node.map_err(|error| refusal(explain(config, error)))?;
+        // Not too late: nodes with several groups have none in common with this one.
+        node.require_equal(GROUPS, "1");
+        Ok(Self {
+            all: vec![(GroupId::default(), node)],
+            host: None,
+        })
+    }
+
+    async fn on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
+        let refuse = |error| refusal(explain(config, error));
+        let (protocol, options) = (settings.protocol.clone(), settings.runtime.clone());
+        let host = Host::start(of_host(settings)).await.map_err(refuse)?;
+        let found = host.groups().into_iter().map(|hosted| hosted.group);
+        check_number(config, found).map_err(refused)?;
+        keep_number(config);
+        host.require_equal(GROUPS, &config.groups.to_string());
+        let start = async |group| {
+            let mut settings = ReplicaSettings::new(group, config.founders());
+            settings.joins = config.joins != Joins::Founds;
+            settings.protocol = protocol.clone();
+            // As with one group, so that the two can be compared: the store computes and never waits, so it needs no
+            // task of its own unless the file asks for one.
+            settings.runtime = runtime::Options {
+                status_every: settings.runtime.status_every,
+                ..options.clone()
+            };
+            let started = compiled::start_replica(&host, settings);
+            started.await.map(|replica| (group, replica))
+        };
+        let starts = stream::iter(config.group_ids()).map(start);
+        let all = starts.buffered(STARTS).try_collect().await;
+        let all = all.map_err(refuse)?;
+        Ok(Self {
+            all,
+            host: Some(host),
+        })
+    }
+
+    /// One replica. What belongs to the whole node, such as its connections, can be changed at any.
+    pub(super) fn first(&self) -> &RunningNode<A> {
+        &self.all[0].1
+    }
+
+    /// All replicas.
+    pub(super) fn all(&self) -> impl Iterator<Item = &RunningNode<A>> {
+        self.all.iter().map(|(_, replica)| replica)
+    }
+
+    /// Shows all replicas to a monitoring system.
+    ///
+    /// # Errors
+    /// When the address cannot be had.
+    pub(super) async fn monitor(&self, address: SocketAddr) -> io::Result<SocketAddr> {
+        match &self.host {
+            Some(host) => host.monitor(address).await,
+            None => self.first().monitor(address).await,
+        }
+    }
+
+    /// Tells every replica which nodes should lead its group, as its voters are now.
+    pub(super) fn prefer_leaders(&self, config: &Config) {
+        for (group, replica) in &self.all {
+            let members = replica.group();
+            let voters = members.iter().flat_map(|group| &group.members.voters);
+            let mut voters: Vec<_> = voters.map(|member| member.node).collect();
+            if voters.is_empty() {
+                voters = config.founders();
+            }
+            replica.prefer_leaders(config.leader_weights(*group, &voters));
+        }
+    }
+
+    /// Waits until a replica stops by itself.
+    ///
+    /// # Errors
+    /// What broke.
+    pub(super) async fn wait(&mut self) -> Result<(), NodeError> {
+        let waits = self.all.iter_mut().map(|(_, replica)| replica.wait());
+        let mut waits: Vec<_> = waits.map(Box::pin).collect();
+        let stopped = poll_fn(|context| {
+            let mut polled = waits.iter_mut().map(|wait| wait.as_mut().poll(context));
+            polled
+                .find(|polled| polled.is_ready())
+                .unwrap_or(Poll::Pending)
+        });
+        stopped.await
+    }
+
+    /// Hands over leadership, and ends in good order.
+    ///
+    /// # Errors
+    /// What broke before or while shutting down.
+    pub(super) async fn shutdown(self) -> Result<(), NodeError> {
+        if let Some(host) = self.host {
+            host.shutdown().await;
+            for (_, mut replica) in self.all {
+                replica.wait().await?;
+            }
+            return Ok(());
+        }
+        for (_, replica) in self.all {
+            replica.shutdown().await?;
+        }
+        Ok(())
+    }
+}
+
+/// The same settings for a host.
+fn of_host<A: Runnable>(settings: Settings<A>) -> HostSettings {
+    let (cluster, node) = (settings.cluster, settings.node);
+    // The addresses of the nodes are set when they are known.
+    let mut host = HostSettings::new(cluster, node, settings.identity, [].into());
+    host.listen = settings.listen;
+    host.durability = settings.durability;
+    host.files = settings.files;
+    host.limits = settings.limits;
+    host.link = settings.link;
+    host
+}

@@ -1,0 +1,205 @@
+//! One node process from start to end.
+
+use super::{
+    config::Config,
+    data_folder::{advice, name_disks},
+    identity_reload::{IdentityReloader, POLL_INTERVAL},
+    rejoin,
+    reload::{delay_commits, reload},
+    replicas::Replicas,
+};
+use crate::{
+    exit_status::{DONE, one_line, refusal, refused},
+    flags::NodeFlags,
+    interrupt::{ReloadRequests, boxed, terminated},
+    program::{self, Harness},
+    supervised::{self, NodeAddress},
+};
+use anyhow::Context as _;
+use consensus_core::{
+    NodeId,
+    runtime::{self, Runnable},
+    storage::wal,
+};
+use consensus_node_core::registry::Registry;
+use net_quic::{Identity, LinkControl, LinkError, node::Settings};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+use tokio::time::{MissedTickBehavior, interval};
+
+/// Placeholder for an address that is configured once the node runs: no node listens on port 0.
+const UNTOLD: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// How often the nodes that should lead are chosen again among the voters. A node has to keep up for longer before it
+/// gets the lead.
+const MEMBERS_SEEN_EVERY: Duration = Duration::from_secs(5);
+
+/// A node that has shut down ends after this at the latest. Dropping its runtime would wait for a name server that does not answer:
+/// the address of a node that is down is asked for again and again.
+const LEFT_AFTER: Duration = Duration::from_secs(5);
+
+/// The triggers of a reload, which have been recording since the command began.
+pub(super) struct Reloads {
+    pub(super) requests: ReloadRequests,
+    pub(super) identity: IdentityReloader,
+}
+
+/// Runs the node until SIGTERM, or until it fails.
+///
+/// # Errors
+/// A refusal when it cannot start; the failure when it stops later.
+pub(super) fn run<R: Registry, A: Runnable>(
+    config: Config,
+    identity: Identity,
+    options: A::Options,
+    flags: &NodeFlags,
+    mut reloads: Reloads,
+) -> anyhow::Result<u8> {
+    let runtime = config.runtime()?;
+    let serving = serve::<R, A>(config, identity, options, flags, &mut reloads);
+    let ended = runtime.block_on(boxed(serving));
+    runtime.shutdown_timeout(LEFT_AFTER);
+    ended
+}
+
+async fn serve<R: Registry, A: Runnable>(
+    mut config: Config,
+    identity: Identity,
+    options: A::Options,
+    flags: &NodeFlags,
+    reloads: &mut Reloads,
+) -> anyhow::Result<u8> {
+    let terminated = terminated()?;
+    let mut settings = settings::<A>(&config, identity)?;
+    settings.protocol = options;
+    let breaks_disk = config.supervisor.is_some_and(|parent| parent.breaks_disk);
+    let harness = breaks_disk.then(|| program::harness("breaks_disk"));
+    let disk = harness
+        .transpose()
+        .map_err(refusal)?
+        .map(Harness::faulty_disk);
+    if let Some(disk) = &disk {
+        settings.files = disk.clone();
+    }
+    let who = wal::Identity {
+        cluster: settings.cluster,
+        node: settings.node,
+    };
+    name_disks(&flags.config, &config, who, A::READMITS)?;
+    let started = Replicas::start(&config, settings).await;
+    let mut node = started.map_err(|error| refusal(advice(one_line(&error), A::READMITS)))?;
+    if let Some(cut) = &node.first().report().torn {
+        tracing::warn!(
+            ?cut,
+            "a torn tail of the log was cut: a crash left it, nothing acknowledged was in it"
+        );
+    }
+    if config.supervisor.is_some() {
+        let addresses = meet(&config, node.first().address()).await?;
+        node.first().set_addresses(addresses);
+    } else {
+        node.first().set_hosts(config.hosts());
+    }
+    if let Some(operator) = &flags.rejoin {
+        tokio::spawn(rejoin::promote(config.clone(), operator.clone()));
+    }
+    if config.commit_delay.is_some() {
+        delay_commits(&node, &config);
+    }
+    if !config.preferred_leaders.is_empty() {
+        node.prefer_leaders(&config);
+    }
+    if let Some(address) = config.monitor {
+        node.monitor(address).await.map_err(refused)?;
+    }
+    let is_far = config.supervisor.is_some_and(|parent| parent.is_far());
+    if is_far || disk.is_some() {
+        supervised::hear_disk_commands(is_far, move |command| match &disk {
+            Some(disk) => disk.inject(command),
+            None => Err("this node was not started to have its disk broken".to_owned()),
+        })?;
+    }
+    tokio::pin!(terminated);
+    let mut looks = interval(MEMBERS_SEEN_EVERY);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut polls = interval(POLL_INTERVAL);
+    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = &mut terminated => break,
+            _ = looks.tick(), if config.spreads_leaders() => node.prefer_leaders(&config),
+            // A supervisor never changes the files, and may be measuring an idle node.
+            _ = polls.tick(), if config.supervisor.is_none() => {
+                reloads.identity.poll(node.first()).await;
+            }
+            () = reloads.requests.next() => {
+                reload::<R, A>(&node, &flags.config, &mut config, &mut reloads.identity).await;
+            }
+            stopped = node.wait() => {
+                stopped.context("the node has stopped")?;
+                return Ok(DONE);
+            }
+        }
+    }
+    node.shutdown().await.context("shutting down")?;
+    Ok(DONE)
+}
+
+/// Reports this node's address to the parent, and returns the addresses of all nodes.
+pub async fn meet(
+    config: &Config,
+    address: SocketAddr,
+) -> anyhow::Result<BTreeMap<NodeId, SocketAddr>> {
+    supervised::say_ready(NodeAddress {
+        node: config.node,
+        address,
+    })?;
+    // Reading blocks, and the node must continue meanwhile.
+    let told = tokio::task::spawn_blocking(supervised::hear_peers).await??;
+    let places = told.peers.into_iter();
+    Ok(places
+        .map(|place| (NodeId(place.node), place.address))
+        .collect())
+}
+
+/// The emulated links of the configuration.
+///
+/// # Errors
+/// If one of their commands is invalid.
+pub(super) fn link(config: &Config) -> Result<Option<LinkControl>, LinkError> {
+    let Some(link) = &config.link else {
+        return Ok(None);
+    };
+    let control = LinkControl::new(link.seed);
+    let mut commands = link.commands.iter();
+    commands.try_for_each(|command| control.command(command))?;
+    Ok(Some(control))
+}
+
+fn settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<Settings<A>> {
+    let members = config.founders().into_iter().map(|node| (node, UNTOLD));
+    let cluster = identity.name().cluster;
+    let mut runtime = runtime::Options::default();
+    runtime.calls_open = config.calls_open.unwrap_or(runtime.calls_open);
+    runtime.idle_poll = config.idle_poll.map_or(runtime.idle_poll, Into::into);
+    if config.apply_apart {
+        runtime.placement = runtime::Placement::Apart;
+    }
+    let node = NodeId(config.node);
+    let mut settings = Settings {
+        listen: Some(config.listen),
+        joins: config.joins.into(),
+        durability: config.durability(),
+        runtime,
+        link: link(config).map_err(refused)?,
+        ..Settings::new(cluster, node, identity, members.collect())
+    };
+    if let Some(clients) = config.clients {
+        // `init` makes one certificate for all of them.
+        (settings.limits.clients, settings.limits.clients_of_one) = (clients, clients);
+    }
+    Ok(settings)
+}

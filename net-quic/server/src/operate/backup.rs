@@ -1,0 +1,228 @@
+//! `consensus-node backup` and `consensus-node restore`.
+
+use super::{layout, reach, restore_shards};
+use crate::{
+    exit_status::{DONE, FAILED, INTERRUPTED, refusal, refused},
+    flags::{BackupFlags, Nodes, RestoreFlags},
+    interrupt, names,
+    node::config::Config,
+    progress::Activity,
+};
+use consensus_core::{Contract, NodeId, runtime::Runnable};
+use consensus_node_core::registry::{Registry, Visitor};
+use net_quic::{
+    ClusterDir,
+    backup::{Backup, BackupError, BackupOptions, BackupProgress, ShardBackup, SnapshotError},
+    recovery::{self, RecoveryError},
+};
+use std::{net::SocketAddr, path::Path, sync::atomic::AtomicBool};
+
+/// Runs `backup`.
+///
+/// # Errors
+/// A refusal if no backup was taken.
+pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
+    if flags.verify {
+        return verify(&flags.file);
+    }
+    let nodes = Nodes {
+        config: flags.config.clone(),
+        operator: flags.operator.clone(),
+        service: flags.service.clone(),
+    };
+    let mut options = BackupOptions::default();
+    options.node = flags.node.map(NodeId);
+    options.bytes_per_second = flags.per_second;
+    // On a signal, delete the partial file, which contains user data.
+    reach::run_stoppable(async {
+        let client = reach::client_to(&nodes)?;
+        let config = nodes.config.as_deref().map(Config::read).transpose()?;
+        let client = client.group(match &config {
+            Some(config) => reach::group(config, flags.group)?,
+            None => reach::service_group(&client, flags.group).await?,
+        });
+        let activity = Activity::begin("backup", BackupProgress::AwaitingLeader);
+        let report = |progress: BackupProgress<'_>| match progress {
+            BackupProgress::SourceFailed(..) => crate::output::eshowln!("warning: {progress}"),
+            _ => activity.step(progress),
+        };
+        // Without a configuration file, the nodes report whether they have shards.
+        let of_log = match config.and_then(|config| config.shards) {
+            Some(_) => Err(BackupError::HasShards),
+            None => {
+                client
+                    .backup_with_progress(&flags.file, &options, report)
+                    .await
+            }
+        };
+        match of_log {
+            Err(BackupError::HasShards) if flags.node.is_some() => {
+                return Err(refusal(
+                    "--node is for a replicated log: shards are read at their leaders",
+                ));
+            }
+            Err(BackupError::HasShards) => {
+                let taken = client
+                    .backup_shards_with_progress(&flags.file, &options, report)
+                    .await;
+                show_shards(&taken.map_err(refused)?);
+            }
+            taken => show(&taken.map_err(refused)?),
+        }
+        Ok(DONE)
+    })
+}
+
+fn verify(file: &Path) -> anyhow::Result<u8> {
+    let _activity = Activity::begin("backup", BackupProgress::Verifying);
+    let verified = match ShardBackup::is_in(file) {
+        true => ShardBackup::verify(file).map(|whole| show_shards(&whole)),
+        false => Backup::verify(file).map(|whole| show(&whole)),
+    };
+    match verified {
+        Ok(()) => Ok(DONE),
+        Err(error @ SnapshotError::Damaged { .. }) => {
+            crate::output::eshowln!("problem: {}", describe_damage(&error));
+            Ok(FAILED)
+        }
+        Err(error) => Err(refused(error)),
+    }
+}
+
+/// Describes a backup's defect. The error's own advice is omitted, because it applies to a node's
+/// snapshots.
+fn describe_damage(error: &SnapshotError) -> String {
+    let advice = match error {
+        SnapshotError::Damaged { .. } => ": take an older backup",
+        _ => "",
+    };
+    error.problem() + advice
+}
+
+fn show(backup: &Backup) {
+    let manifest = backup.manifest();
+    let voters = manifest.newest().1.voters.iter();
+    let voters: Vec<_> = voters.map(|member| member.node.to_string()).collect();
+    crate::output::showln!(
+        "{} is whole: {} bytes, everything up to entry {} (epoch {}) of cluster {}, nodes {}",
+        backup.file().display(),
+        manifest.size,
+        manifest.index,
+        manifest.epoch,
+        backup.cluster(),
+        voters.join(", ")
+    );
+}
+
+fn show_shards(backup: &ShardBackup) {
+    crate::output::showln!(
+        "{} is whole: {} bytes, {} keys of the {} shards of cluster {}",
+        backup.file().display(),
+        backup.bytes(),
+        backup.keys(),
+        backup.shards(),
+        backup.cluster()
+    );
+}
+
+/// Runs `restore`.
+///
+/// # Errors
+/// A refusal if the backup was not restored.
+pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
+    let (file, unusable) = (flags.file.display(), |error| {
+        refusal(describe_damage(&error))
+    });
+    let activity = Activity::begin("restore", BackupProgress::Verifying);
+    if ShardBackup::is_in(&flags.file) {
+        let backup = ShardBackup::verify(&flags.file).map_err(unusable)?;
+        if flags.directory.is_some() {
+            return Err(refusal(format!(
+                "{file} is a backup of shards: make the new cluster with `init DIR --shards {} --at …`, start its nodes, and name it \
+                 with --config",
+                backup.shards()
+            )));
+        }
+        drop(activity);
+        return restore_shards::restore(&backup, &flags.nodes());
+    }
+    let backup = Backup::verify(&flags.file).map_err(unusable)?;
+    let Some(dir) = &flags.directory else {
+        return Err(refusal(format!(
+            "{file} is a backup of a replicated log, from which a new cluster is founded: name its folder, and its nodes with --at"
+        )));
+    };
+    let places = layout::places(&flags.at)?;
+    // Only Multi-Paxos epochs, which are ballots, contain a node ID.
+    let has_owner = backup.manifest().epoch.to_words()[1] > 0;
+    let usual = if has_owner { "multipaxos" } else { "raft" };
+    let name = flags.algorithm.as_deref().unwrap_or(usual);
+    let name = names::known(name, &R::names()).unwrap_or(name);
+    activity.step(format_args!(
+        "writing the data directories in {}",
+        dir.display()
+    ));
+    let founded = interrupt::stoppable(|stopped| {
+        let mut restore = Restore {
+            stopped,
+            backup: &backup,
+            dir,
+            places: &places,
+            result: None,
+        };
+        R::named(name, &mut restore);
+        restore.result
+    })?;
+    drop(activity);
+    let founded = founded.ok_or_else(|| {
+        refusal(format!(
+            "`{name}` keeps no replicated log: a backup is restored into raft or multipaxos"
+        ))
+    })?;
+    let cluster = match founded {
+        Err(RecoveryError::Stopped) => return Ok(INTERRUPTED),
+        founded => founded.map_err(refused)?,
+    };
+    layout::finish(&cluster, dir, (name, None), &flags.at)?;
+    Ok(DONE)
+}
+
+struct Restore<'a> {
+    stopped: &'a AtomicBool,
+    backup: &'a Backup,
+    dir: &'a Path,
+    places: &'a [SocketAddr],
+    result: Option<Result<ClusterDir, RecoveryError>>,
+}
+
+impl Visitor for Restore<'_> {
+    fn visit<A: Runnable>(&mut self) {
+        if A::CONTRACT == Contract::ReplicatedLog {
+            self.result = Some(recovery::restore_unless::<A>(
+                self.stopped,
+                self.backup,
+                self.dir,
+                self.places,
+            ));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Rejoining a node cannot repair a backup.
+    #[test]
+    fn a_damaged_backup_comes_with_no_advice_for_nodes() {
+        let said = describe_damage(&SnapshotError::Damaged {
+            file: "cut.backup".into(),
+            offset: 7,
+            what: "it ends early",
+        });
+        assert_eq!(
+            said,
+            "cut.backup is damaged at byte 7: it ends early: take an older backup"
+        );
+    }
+}

@@ -1,0 +1,373 @@
+//! `consensus-node inspect`: shows every node of a running cluster.
+
+use super::{
+    membership::{Answer, Membership, ask, ask_all, left_out},
+    reach,
+};
+use crate::{
+    exit_status::{DONE, FAILED, refusal},
+    flags::InspectFlags,
+};
+use comfy_table::{Table, presets};
+use consensus_core::{GroupId, NodeId};
+use net_quic::{Client, HostAddress};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use tokio::task::JoinSet;
+
+/// The command.
+///
+/// # Errors
+/// A refusal when no node answers.
+pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
+    let (found, members) = reach::run(async {
+        let client = reach::client_to(&flags.nodes)?;
+        let mut found = ask_all(&client, client.nodes()).await;
+        // The file lists the founders. Members that have joined since are known to those that answer.
+        let mut joined = Vec::new();
+        for (node, address) in members(&client, &found).await.addresses {
+            if let Some(address) = address
+                && !found.contains_key(&node)
+            {
+                client.set_host(node, address);
+                joined.push(node);
+            }
+        }
+        found.extend(ask_all(&client, joined).await);
+        let members = members(&client, &found).await;
+        Ok((found, members))
+    })?;
+    let unled = unled(found.values().flatten());
+    let (mut all, mut answered, mut is_whole) = (Map::new(), 0, unled.is_none());
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header([
+        "node",
+        "role",
+        "epoch",
+        "last",
+        "committed",
+        "applied",
+        "connected",
+        "certificate",
+        "",
+    ]);
+    for (node, answer) in found {
+        let seen = match answer {
+            Ok(seen) => {
+                answered += 1;
+                table.add_row(row(&seen, members.problem(node)));
+                with_vote(seen, members.votes(node))
+            }
+            // A founder that was removed and stopped.
+            Err(_) if members.are_without(node) => continue,
+            Err(error) => {
+                crate::output::eshowln!("problem: node {node}: {error}");
+                is_whole = false;
+                Value::Null
+            }
+        };
+        all.insert(node.to_string(), seen);
+    }
+    if answered == 0 {
+        return Err(refusal("no node answers"));
+    }
+    if let Some(unled) = unled {
+        crate::output::eshowln!("problem: {unled}");
+    }
+    if flags.json {
+        crate::output::showln!("{}", Value::Object(all));
+    } else {
+        crate::output::showln!("{table}");
+    }
+    Ok(if is_whole { DONE } else { FAILED })
+}
+
+/// The members of the group, or of all groups together.
+struct Members {
+    addresses: BTreeMap<NodeId, Option<HostAddress>>,
+    /// In how many groups each is a learner: it follows, and does not vote.
+    learns: BTreeMap<NodeId, usize>,
+    /// In how many groups each counts as a voter, and takes no part: a `--rejoin` was cut off before them.
+    left_out: BTreeMap<NodeId, usize>,
+    groups: usize,
+    /// Whether every group has shown its members: only then is anybody else known to be none.
+    is_whole: bool,
+}
+
+impl Members {
+    fn of(memberships: Vec<Membership>, is_whole: bool) -> Self {
+        let (groups, mut learns) = (memberships.len(), BTreeMap::new());
+        let mut left_out = BTreeMap::new();
+        for group in &memberships {
+            let votes = |node: &&NodeId| group.members.get(*node).is_some_and(|known| known.votes);
+            for node in group.left_out.iter().filter(votes) {
+                *left_out.entry(*node).or_default() += 1;
+            }
+        }
+        let members = memberships.into_iter().flat_map(|one| one.members);
+        let addresses = members.map(|(node, known)| {
+            if !known.votes {
+                *learns.entry(node).or_default() += 1;
+            }
+            (node, known.address)
+        });
+        Self {
+            addresses: addresses.collect(),
+            learns,
+            left_out,
+            groups,
+            is_whole,
+        }
+    }
+
+    fn are_without(&self, node: NodeId) -> bool {
+        self.is_whole && !self.addresses.contains_key(&node)
+    }
+
+    /// Whether a node votes in all groups to which it belongs. None when that is not known.
+    fn votes(&self, node: NodeId) -> Option<bool> {
+        match self.addresses.contains_key(&node) {
+            true => Some(!self.learns.contains_key(&node) && !self.left_out.contains_key(&node)),
+            false => self.is_whole.then_some(false),
+        }
+    }
+
+    /// What is left to do for a node that runs. One that does not vote looks like any other follower, and the next failure
+    /// may stop the group.
+    fn problem(&self, node: NodeId) -> Option<String> {
+        if self.are_without(node) {
+            return Some("no member: stop it".to_owned());
+        }
+        let [learns, left_out] =
+            [&self.learns, &self.left_out].map(|all| all.get(&node).copied().unwrap_or_default());
+        let place = match self.groups {
+            1 => String::new(),
+            groups => format!(" in {} of {groups} groups", learns + left_out),
+        };
+        match (learns, left_out) {
+            (0, 0) => None,
+            (_, 0) => Some(format!("does not vote{place}: members --promote {node}")),
+            _ => Some(format!(
+                "does not vote{place}: stop it, and repeat node --rejoin"
+            )),
+        }
+    }
+}
+
+async fn members(client: &Client, found: &BTreeMap<NodeId, Answer>) -> Members {
+    let mut groups = BTreeMap::<GroupId, Hosts>::new();
+    for (node, seen) in found {
+        let seen = seen
+            .as_ref()
+            .ok()
+            .and_then(|seen| seen["groups"].as_array());
+        for group in seen.into_iter().flatten() {
+            let id = group["group"]
+                .as_u64()
+                .and_then(|id| u32::try_from(id).ok());
+            let Some(id) = id.map(GroupId) else { continue };
+            let hosts = groups.entry(id).or_default();
+            let leader = group["leader"].as_u64().and_then(|id| id.try_into().ok());
+            hosts.leader = hosts.leader.or(leader.map(NodeId));
+            if group["state"] == "running" {
+                hosts.others.push(*node);
+                if leader.is_none() {
+                    hosts.unled.push(*node);
+                }
+            }
+        }
+    }
+    let mut memberships = vec![];
+    let is_whole = if groups.is_empty() {
+        memberships.extend(Membership::newest(found.values().flatten()));
+        !memberships.is_empty()
+    } else {
+        // Thousands of groups, perhaps: all are asked at once.
+        let mut asked = JoinSet::new();
+        for (group, mut hosts) in groups {
+            let is_down = |node: &NodeId| matches!(found.get(node), Some(Err(_)));
+            hosts.leader = hosts.leader.filter(|leader| !is_down(leader));
+            let group = client.group(group);
+            asked.spawn(async move { hosts.members(&group).await });
+        }
+        let seen = asked.join_all().await;
+        let is_whole = seen.iter().all(|(_, is_newest)| *is_newest);
+        memberships.extend(seen.into_iter().filter_map(|(members, _)| members));
+        is_whole
+    };
+    Members::of(memberships, is_whole)
+}
+
+/// The nodes that can show the members of a group.
+#[derive(Default)]
+struct Hosts {
+    leader: Option<NodeId>,
+    /// They run a replica of it.
+    others: Vec<NodeId>,
+    /// Those of them that know no leader.
+    unled: Vec<NodeId>,
+}
+
+impl Hosts {
+    /// The members, and whether they are known to be the newest: only the leader's are.
+    async fn members(&self, group: &Client) -> (Option<Membership>, bool) {
+        if let Some(leader) = self.leader
+            && let Some(mut seen) = Membership::newest(&ask(group, leader).await)
+        {
+            for node in &self.unled {
+                let status = ask(group, *node).await;
+                seen.left_out.extend(status.iter().filter_map(left_out));
+            }
+            return (Some(seen), true);
+        }
+        let mut seen = Vec::new();
+        for node in &self.others {
+            seen.extend(ask(group, *node).await);
+        }
+        (Membership::newest(&seen), false)
+    }
+}
+
+/// What is wrong when no node that answers knows a leader. Protocols without a log need none.
+fn unled<'a>(seen: impl Iterator<Item = &'a Value>) -> Option<String> {
+    let mut led = BTreeMap::<_, bool>::new();
+    for status in seen {
+        let several = status["groups"].as_array().into_iter().flatten();
+        let several = several.filter(|group| group["state"] != "stopped");
+        let one = Some(status).filter(|status| !status["log"].is_null());
+        for group in several.chain(one) {
+            *led.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
+        }
+    }
+    let unled = led.values().filter(|is_led| !**is_led).count();
+    match (unled, led.len()) {
+        (0, _) => None,
+        (_, 1) => Some("no node leads".to_owned()),
+        (unled, groups) => Some(format!("no node leads {unled} of {groups} groups")),
+    }
+}
+
+/// A node's status for `--json`, with a field that says whether it votes.
+fn with_vote(mut seen: Value, votes: Option<bool>) -> Value {
+    // Until it has read its log, its disk may be one that the group has not readmitted.
+    let is_unread = seen["members"].is_null() && !seen["log"].is_null();
+    let votes = votes.filter(|votes| !(*votes && is_unread));
+    if let (Some(fields), Some(votes)) = (seen.as_object_mut(), votes) {
+        fields.insert("votes".to_owned(), votes.into());
+    }
+    seen
+}
+
+fn row(seen: &Value, problem: Option<String>) -> [String; 9] {
+    let log = |name: &str| match &seen["log"][name] {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        value => value.to_string(),
+    };
+    // A node with several groups has a role in each.
+    let groups = seen["groups"].as_array();
+    let led = groups.map(|groups| {
+        let led = groups
+            .iter()
+            .filter(|group| group["leader"] == seen["node"]);
+        format!("leads {} of {}", led.count(), groups.len())
+    });
+    let connected = seen["connected"].as_array().map_or(0, Vec::len);
+    let days = seen["certificate_expires_seconds"]
+        .as_u64()
+        .unwrap_or_default()
+        / (24 * 3600);
+    let disk = (seen["disk_full"] == true).then(|| "disk full".to_owned());
+    let list = |field: &str| seen[field].as_array().into_iter().flatten();
+    let differences = list("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
+    let awaited = list("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
+    let problems = disk.into_iter().chain(differences).chain(awaited);
+    let problems: Vec<_> = problems.chain(problem).collect();
+    [
+        seen["node"].to_string(),
+        led.unwrap_or_else(|| log("role")),
+        log("epoch"),
+        log("last"),
+        log("commit"),
+        log("applied"),
+        connected.to_string(),
+        format!("{days} days"),
+        problems.join("; "),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn members(learners: &Value) -> Membership {
+        let status = json!({ "members": {
+            "index": 9, "voters": [{ "node": 1 }, { "node": 2 }], "learners": learners,
+        } });
+        Membership::newest([&status]).expect("it has members")
+    }
+
+    /// After `members --add` without `--promote`, and after a `--rejoin` that was cut off: two of three nodes run, and nothing
+    /// can be written.
+    #[test]
+    fn a_member_that_does_not_vote_is_no_healthy_follower() {
+        let (with, without) = (json!([{ "node": 4 }]), json!([]));
+        let one = Members::of(vec![members(&with)], true);
+        let problem = one.problem(NodeId(4)).unwrap_or_default();
+        assert_eq!(problem, "does not vote: members --promote 4");
+        let follows = json!({ "node": 4, "log": { "role": "follower" }, "disk_full": true });
+        let row = row(&follows, Some(problem));
+        assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");
+        assert_eq!(with_vote(follows, one.votes(NodeId(4)))["votes"], false);
+        assert_eq!(
+            (one.problem(NodeId(1)), one.votes(NodeId(1))),
+            (None, Some(true))
+        );
+        let vote = |seen: Value| with_vote(seen, one.votes(NodeId(1)))["votes"].take();
+        let starts = json!({ "node": 1, "log": { "role": "follower" }, "members": null });
+        assert_eq!(vote(starts), Value::Null, "its disk may be another one");
+        let hosts = json!({ "node": 1, "log": null, "groups": [] });
+        assert_eq!(vote(hosts), true);
+
+        let two = Members::of(vec![members(&with), members(&without)], true);
+        let problem = two.problem(NodeId(4)).unwrap_or_default();
+        assert!(
+            problem.starts_with("does not vote in 1 of 2 groups"),
+            "{problem}"
+        );
+        assert_eq!(Members::of(vec![], false).votes(NodeId(4)), None);
+
+        // The `--rejoin` was cut off before the second group, which counts on the disk that was lost.
+        let first = json!({ "members": {
+            "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
+        } });
+        let first = Membership::newest([&first]).expect("it has members");
+        let mut second = members(&without);
+        second.left_out.extend([NodeId(2)]);
+        let rejoins = Members::of(vec![first, second], true);
+        let problem = rejoins.problem(NodeId(2)).unwrap_or_default();
+        assert!(
+            problem.contains("in 2 of 2 groups") && problem.contains("--rejoin"),
+            "{problem}"
+        );
+        assert_eq!(rejoins.votes(NodeId(2)), Some(false));
+    }
+
+    #[test]
+    fn a_cluster_without_a_leader_is_no_healthy_one() {
+        let knows = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
+        let unled = |seen: &[Value]| unled(seen.iter()).unwrap_or_default();
+        assert_eq!(unled(&[knows(None), knows(None)]), "no node leads");
+        assert_eq!(unled(&[knows(None), knows(Some(2))]), "");
+        assert_eq!(
+            unled(&[json!({ "log": null, "leader": null })]),
+            "",
+            "Paxos"
+        );
+        let group = |group: u32, leader: Option<u16>| json!({ "group": group, "leader": leader });
+        let host = json!({ "groups": [group(1, Some(1)), group(2, None)] });
+        assert_eq!(unled(&[host]), "no node leads 1 of 2 groups");
+    }
+}

@@ -1,0 +1,157 @@
+//! `consensus-node kv`: reads or writes one key, so that an operator sees whether a cluster serves.
+
+use super::reach;
+use crate::{
+    exit_status::{DONE, FAILED, refusal, refused},
+    flags::KvFlags,
+    node::{
+        check_routing,
+        config::{Config, place_of},
+    },
+};
+use bytes::Bytes;
+use consensus_core::{
+    Wire as _,
+    kv::{self, Operation, Outcome},
+    service::Refusal,
+    sharded::store::{self, Step},
+};
+use net_quic::{CallError, Client, SessionError};
+use std::time::Duration;
+
+/// Longer than any election with the default time-outs.
+const DONE_WITHIN: Duration = Duration::from_secs(10);
+
+/// The command.
+///
+/// # Errors
+/// A refusal when the cluster does not do it.
+pub(crate) fn kv(flags: &KvFlags) -> anyhow::Result<u8> {
+    let key = Bytes::copy_from_slice(flags.key.as_bytes());
+    let value = flags.value.clone().map(Bytes::from);
+    let result = reach::run(async {
+        let config = Config::read(&flags.reach.config)?;
+        let place = place_of(&key, config.groups as usize);
+        let group = config.group_ids().nth(place).unwrap_or_default();
+        let client = reach::client(&flags.reach)?;
+        check_routing(&flags.reach.config, &config, &client).await?;
+        let client = client.group(group);
+        match config.shards {
+            None => of_one_log(&client, key, value).await,
+            Some(_) => of_shards(&client, key, value).await,
+        }
+    })?;
+    match result {
+        Done::Read(None) => {
+            crate::output::eshowln!("problem: `{}` has no value", flags.key);
+            return Ok(FAILED);
+        }
+        Done::Read(Some(value)) => crate::output::showln!("{}", String::from_utf8_lossy(&value)),
+        Done::Written(name) => crate::output::showln!("written as {name}"),
+    }
+    Ok(DONE)
+}
+
+/// What the cluster has done.
+enum Done {
+    Read(Option<Bytes>),
+    /// By this entry or transaction.
+    Written(String),
+}
+
+async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<Done> {
+    let result = match value {
+        Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
+        None => {
+            // Nodes whose disks are full open no session.
+            let read = client.read(kv::encode(&Operation::Get { key }), DONE_WITHIN);
+            read.await.map_err(|error| unanswered(error, false))?
+        }
+    };
+    match Outcome::decode(result).map_err(refused)? {
+        Outcome::Value { version, value, .. } => Ok(Done::Read((version.0 > 0).then_some(value))),
+        Outcome::Written { position, .. } => Ok(Done::Written(format!("entry {position}"))),
+        other => Err(refusal(format!("an unexpected result: {other:?}"))),
+    }
+}
+
+async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<Done> {
+    let writes = value.is_some();
+    let operation = match value {
+        Some(value) => store::Operation::Transact {
+            steps: vec![Step::Put { key, value }],
+        },
+        None => store::Operation::Read { keys: vec![key] },
+    };
+    let result = call(client, kv::encode(&operation), writes).await?;
+    match store::Outcome::decode(result).map_err(refused)? {
+        store::Outcome::Values { mut items } => {
+            Ok(Done::Read(items.pop().and_then(|item| item.value)))
+        }
+        store::Outcome::Committed { transaction } => {
+            Ok(Done::Written(format!("transaction {transaction}")))
+        }
+        store::Outcome::Refused { reason } => {
+            Err(refusal(format!("refused: {}", reason.escape_ascii())))
+        }
+        other => Err(refusal(format!("an unexpected result: {other:?}"))),
+    }
+}
+
+async fn call(client: &Client, body: Bytes, writes: bool) -> anyhow::Result<Bytes> {
+    let session = client.session(DONE_WITHIN).await;
+    let mut session = session.map_err(|error| unanswered(error, false))?;
+    let called = session.call(body).await;
+    called.map_err(|error| unanswered(error, writes))
+}
+
+/// The errors of a session are for programs, which can ask again in it.
+fn unanswered(error: SessionError, has_written: bool) -> anyhow::Error {
+    let why = match error {
+        SessionError::Unknown if has_written => {
+            "no answer in time; it may have been written, or may be yet".to_owned()
+        }
+        SessionError::Unknown | SessionError::Refused(Refusal::NotLeader(_)) => {
+            "no answer in time".to_owned()
+        }
+        // Only the last one that was asked. Others may run, and know no leader.
+        SessionError::Unreachable(
+            error @ (CallError::Unreachable { .. } | CallError::UnknownNode(_)),
+        ) => error.to_string(),
+        SessionError::Refused(Refusal::Malformed) => {
+            return refusal(
+                "the nodes do not understand the operation: `kv` is for paxos, multipaxos, raft and nodes with shards",
+            );
+        }
+        error => return refused(error),
+    };
+    refusal(format!("{why}: `inspect` shows whether a node leads"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use consensus_core::NodeId;
+
+    #[test]
+    fn an_operator_is_told_whether_a_key_may_have_been_written() {
+        let said = |error, has_written| unanswered(error, has_written).to_string();
+        assert!(said(SessionError::Unknown, true).contains("may have been written"));
+        let unled = SessionError::Refused(Refusal::NotLeader(None));
+        for nothing_written in [said(SessionError::Unknown, false), said(unled, true)] {
+            assert!(nothing_written.starts_with("no answer in time: `inspect`"));
+        }
+    }
+
+    /// One of three nodes runs, and the last one that was asked is down.
+    #[test]
+    fn a_node_that_is_down_does_not_stand_for_all() {
+        let down = CallError::Unreachable {
+            node: NodeId(3),
+            reason: "no connection in time".to_owned(),
+        };
+        let said = unanswered(SessionError::Unreachable(down), false).to_string();
+        assert!(said.starts_with("node 3 cannot be reached"), "{said}");
+        assert!(said.ends_with("`inspect` shows whether a node leads"));
+    }
+}

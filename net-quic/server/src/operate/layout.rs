@@ -1,0 +1,133 @@
+//! `consensus-node init`: creates a new cluster's directory, from which its nodes can be started.
+
+use crate::{
+    exit_status::{DONE, refusal, refused},
+    flags::FoundFlags,
+    names,
+    node::{SHARDED, config},
+    program,
+    quoted::quoted,
+};
+use consensus_core::{NodeId, storage::wal};
+use consensus_node_core::registry::Registry;
+use net_quic::{ClusterDir, HostAddress};
+use std::{
+    collections::BTreeSet,
+    fmt::Write as _,
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+};
+
+/// Runs `init`.
+///
+/// # Errors
+/// A refusal if the cluster cannot be created.
+pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
+    let (dir, hosts) = (&flags.directory, &flags.at.at);
+    let name = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
+        let (name, known) = (&flags.algorithm, R::names().join(", "));
+        refusal(format!("algorithm `{name}` is none of {known}"))
+    })?;
+    if flags.shards.is_some() && name != SHARDED {
+        return Err(refusal(format!(
+            "--shards is for {SHARDED}; {name} has none"
+        )));
+    }
+    let places = places(hosts)?;
+    if dir.exists() {
+        return Err(refusal(format!(
+            "{} exists: a new cluster needs a folder of its own",
+            dir.display()
+        )));
+    }
+    // Finish despite a signal: a directory without node files would make a second attempt fail.
+    let _signals = crate::interrupt::Handler::install()?;
+    let cluster = ClusterDir::open_or_create(dir, &places).map_err(refused)?;
+    finish(&cluster, dir, (name, flags.shards), hosts)?;
+    if flags.disks_later {
+        without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
+        crate::output::showln!(
+            "each needs a disk first, made at its machine: the same command with --format"
+        );
+    }
+    Ok(DONE)
+}
+
+/// Removes the data directories and their disk IDs. They are created on the nodes' own machines
+/// instead.
+fn without_disks(cluster: &ClusterDir, dir: &Path, nodes: usize) -> anyhow::Result<()> {
+    for node in (1..).map(NodeId).take(nodes) {
+        fs::remove_dir_all(cluster.data(node))?;
+        config::remove_disks(&dir.join(format!("node-{node}.toml")))?;
+    }
+    Ok(())
+}
+
+/// The addresses for a [`ClusterDir`]. Host names are resolved by the nodes, not by this command.
+///
+/// # Errors
+/// A refusal if two nodes have the same address.
+pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
+    let mut seen = BTreeSet::new();
+    if let Some(twice) = hosts.iter().find(|host| !seen.insert(host.to_string())) {
+        return Err(refusal(format!("--at names {twice} twice")));
+    }
+    let unresolved = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let places = hosts.iter().map(|host| host.socket().unwrap_or(unresolved));
+    Ok(places.collect())
+}
+
+/// Writes the nodes' configuration files into a cluster's directory, and prints the commands to
+/// start them.
+///
+/// # Errors
+/// A refusal if a file cannot be written.
+pub(super) fn finish(
+    cluster: &ClusterDir,
+    dir: &Path,
+    (algorithm, shards): (&str, Option<u16>),
+    hosts: &[HostAddress],
+) -> anyhow::Result<()> {
+    let nodes = || (1..).map(NodeId).zip(hosts);
+    let shards = shards.map(|shards| format!("shards = {shards}\n"));
+    let shards = shards.unwrap_or_default();
+    let mut peers = String::new();
+    for (node, host) in nodes() {
+        let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
+        let _ = write!(
+            peers,
+            "\n[[peer]]\nnode = {node}\naddress = \"{host}\"\ndisk = \"{disk}\"\n"
+        );
+    }
+    for (node, host) in nodes() {
+        let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
+        let text = format!(
+            "algorithm = \"{algorithm}\"\n{shards}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
+             [identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\nauthority = \"ca.pem\"\n{peers}",
+            listen(host)
+        );
+        let file = dir.join(format!("node-{node}.toml"));
+        crate::output::write_file(&file, &text)?;
+    }
+    crate::output::showln!("{} holds a new cluster; start its nodes:", dir.display());
+    for (node, _) in nodes() {
+        let config = dir.join(format!("node-{node}.toml"));
+        let config = config.display().to_string();
+        crate::output::showln!("  {} node --config {}", program::name(), quoted(&config));
+    }
+    Ok(())
+}
+
+/// A node's listen address: its own IP address or, if it has a host name, all IPv4 and IPv6
+/// addresses of its machine.
+pub(super) fn listen(host: &HostAddress) -> String {
+    match host.socket() {
+        Some(address) => address.to_string(),
+        None => {
+            let text = host.to_string();
+            let port = text.rsplit(':').next().unwrap_or_default();
+            format!("[::]:{port}")
+        }
+    }
+}

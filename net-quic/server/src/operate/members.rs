@@ -1,0 +1,248 @@
+//! `consensus-node members`: changes the membership or the leader of a running group.
+
+use super::{
+    every_group::{Change, answer, ensure_in_each, known_address, lead},
+    membership::{ask, ask_all},
+    newcomer, reach,
+};
+use crate::{
+    exit_status::{DONE, refusal, refused},
+    flags::{MembersFlags, MovedNode, Reach},
+    node::config::Config,
+    progress::Activity,
+};
+use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
+use net_quic::{CallError, Client};
+use serde_json::Value;
+use std::{convert::Infallible, time::Duration};
+
+/// Timeout for a change in one group, allowing for an election.
+const CHANGED_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for a removal in one group. A removal is rejected while too few other nodes respond.
+const REMOVED_WITHIN: Duration = Duration::from_secs(10);
+/// Timeout for a new node to catch up, allowing for a long log.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(600);
+/// After this long the operator is told what a promotion is waiting for. Longer than any election
+/// with the default timeouts.
+const TOLD_AFTER: Duration = Duration::from_secs(10);
+
+/// Runs `members`.
+///
+/// # Errors
+/// A refusal if the group does not make the change.
+pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
+    if flags.nodes.service.cluster.is_some() {
+        leave_to_service(flags)?;
+    }
+    // A signal does not interrupt the creation of a new node's files.
+    reach::run_stoppable(async {
+        let client = reach::client_to(&flags.nodes)?;
+        // Only nodes of `consensus-node node` have a configuration file. A new node's files are
+        // created next to it.
+        let configured = match flags.nodes.reach() {
+            Some(reach) => Some((Config::read(&reach.config)?, reach)),
+            None => None,
+        };
+        let groups = match &configured {
+            Some((config, _)) => groups(config, flags)?,
+            None => vec![reach::service_group(&client, flags.group).await?],
+        };
+        let place = |index: Index| match (flags.group, groups.len()) {
+            (Some(group), _) => format!("in group {group} as of entry {index}"),
+            (None, 1) => format!("as of entry {index}"),
+            (None, _) => "in every group".to_owned(),
+        };
+        let settled = |node| {
+            if let Some((_, reach)) = &configured {
+                newcomer::settled(&reach.config, node);
+            }
+        };
+        let what = &flags.what;
+        let said = if let (Some(host), Some((_, reach))) = (&what.add, &configured) {
+            newcomer::add(&client, &groups, &reach.config, host, CHANGED_WITHIN).await?
+        } else if let Some(node) = what.promote {
+            let done = promote(&client, &groups, NodeId(node)).await;
+            let place = place(done.map_err(refused)?);
+            settled(NodeId(node));
+            format!("node {node} votes {place}")
+        } else if let Some(node) = what.remove {
+            let change = Change::Remove(NodeId(node));
+            let done = ensure_in_each(&client, &groups, &change, REMOVED_WITHIN).await;
+            let place = place(done.map_err(refused)?);
+            settled(NodeId(node));
+            // With `--group`, the node may still have replicas of other groups.
+            let then = if flags.group.is_none() {
+                ": stop it"
+            } else {
+                ""
+            };
+            format!("node {node} is gone {place}{then}")
+        } else if let (Some(moved), Some((config, reach))) = (&what.moved, &configured) {
+            let done = readdress(&client, &groups, reach, config, moved).await;
+            let place = place(done.map_err(refused)?);
+            format!("node {} is at {} {place}", moved.node, moved.to)
+        } else {
+            let led = lead(&client, groups[0], what.lead.map(NodeId), CHANGED_WITHIN).await;
+            format!("node {} leads", led.map_err(refused)?)
+        };
+        crate::output::showln!("{said}");
+        Ok(DONE)
+    })
+}
+
+/// Rejects operations that a service's own program must perform.
+///
+/// # Errors
+/// A refusal that names the API call to use.
+fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
+    if flags.what.add.is_some() {
+        return Err(refusal(
+            "a service adds its nodes itself: call `ClusterDir::join` at the new node",
+        ));
+    }
+    if flags.what.moved.is_some() {
+        return Err(refusal(
+            "a service tells where its nodes are: call `ClusterDir::join` at the node, with its new address. That of a founder \
+             is changed in the addresses of the `ClusterDir`, at every node",
+        ));
+    }
+    Ok(())
+}
+
+/// Promotes a node once it has caught up. The operator may have to start it first.
+async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
+    let change = Change::Promote(node);
+    let promoted = ensure_in_each(client, groups, &change, TOLD_AFTER).await;
+    let waits = |answer: ManageError| answer.is_passing() || answer == ManageError::Unknown;
+    match promoted {
+        Err(error) if answer(&error).is_some_and(waits) => {
+            crate::output::eshowln!(
+                "waiting for ten minutes at most until node {node} has caught up; start it if it does not run"
+            );
+            tokio::select! {
+                promoted = ensure_in_each(client, groups, &change, CAUGHT_UP_WITHIN) => promoted,
+                never = report_catch_up(client, groups, node) => match never {},
+            }
+        }
+        ended => ended,
+    }
+}
+
+/// Reports how far `node` has caught up. With several groups, `ensure_in_each` counts them instead.
+async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> Infallible {
+    let [group] = groups else {
+        return std::future::pending().await;
+    };
+    let group = client.group(*group);
+    let activity = Activity::begin("members", format_args!("waiting for node {node}"));
+    loop {
+        let statuses = ask_all(&group, group.nodes()).await;
+        activity.step(catch_up(statuses.values().flatten(), node));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Describes the progress of `node` according to the leader's status.
+fn catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: NodeId) -> String {
+    let Some(leader) = statuses.find(|status| status["log"]["role"] == "leader") else {
+        return "waiting for a leader".to_owned();
+    };
+    let find =
+        |list: &'a Value, key: &str| list.as_array()?.iter().find(|item| item[key] == node.0);
+    let transfer = find(&leader["snapshots"]["sending"], "peer");
+    match (transfer, find(&leader["log"]["peers"], "node")) {
+        (Some(transfer), _) => {
+            let (bytes, size) = (&transfer["bytes"], &transfer["size"]);
+            format!("node {node} has received {bytes} of {size} bytes of a snapshot")
+        }
+        (None, Some(peer)) if peer["active"] == true => {
+            let (matched, last) = (&peer["matched"], &leader["log"]["last"]);
+            format!("node {node} has {matched} of {last} entries")
+        }
+        _ => format!("node {node} does not respond to the leader"),
+    }
+}
+
+/// Records a node's new address in the groups. Rejects another node's address, which would cut
+/// clients off once this node leads.
+async fn readdress(
+    client: &Client,
+    groups: &[GroupId],
+    reach: &Reach,
+    config: &Config,
+    MovedNode { node, to }: &MovedNode,
+) -> anyhow::Result<Index> {
+    // The log has no address for an initial member. An added node may be listed in the file too,
+    // once all initial members have been replaced.
+    let is_listed = config.listed().contains_key(node);
+    if is_listed && known_address(client, groups, *node).await.is_none() {
+        return Err(refusal(format!(
+            "node {node} is a founder: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
+        )));
+    }
+    let there = reach::client_of(reach, config, [(*node, to.clone())].into())?;
+    match ask(&there, *node).await {
+        // The node may be the leader, and the groups still report its old address.
+        Ok(_) => client.set_host(*node, to.clone()),
+        Err(error) if is_another(&error) => {
+            return Err(refusal(format!(
+                "what answers at {to} is not node {node}: {error}"
+            )));
+        }
+        Err(error) => {
+            // The address may belong to another member that is down.
+            let members = newcomer::members_of_each(client, groups).await?;
+            let mut others = newcomer::reached_at(to, config, &members);
+            if let Some((other, _)) = others.find(|(other, _)| *other != node) {
+                return Err(refusal(format!("node {other} has the address {to}")));
+            }
+            crate::output::eshowln!(
+                "problem: node {node} does not answer at {to} yet, and clients need it there: {error}"
+            );
+        }
+    }
+    let change = Change::Move(*node, to.clone());
+    ensure_in_each(client, groups, &change, CHANGED_WITHIN).await
+}
+
+/// Whether a process responded but failed to authenticate as the node.
+fn is_another(error: &CallError) -> bool {
+    matches!(error, CallError::Unreachable { reason, .. } if reason.contains("certificate"))
+}
+
+/// The groups to change: all of them, unless one is named. A leadership transfer applies to a
+/// single group.
+fn groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<GroupId>> {
+    match (flags.group, flags.what.lead) {
+        (None, None) => Ok(config.group_ids().collect()),
+        (named, _) => Ok(vec![reach::group(config, named)?]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_promotion_reports_how_far_the_node_has_caught_up() {
+        let peer =
+            |node: u16, active: bool| json!({ "node": node, "matched": 7, "active": active });
+        let leader = json!({
+            "log": { "role": "leader", "last": 90, "peers": [peer(2, true), peer(3, false)] },
+            "snapshots": { "sending": [{ "peer": 4, "bytes": 10, "size": 50 }] },
+        });
+        let statuses = [json!({ "log": { "role": "follower" } }), leader];
+        let report = |node| catch_up(statuses.iter(), NodeId(node));
+        assert_eq!(report(2), "node 2 has 7 of 90 entries");
+        assert_eq!(report(3), "node 3 does not respond to the leader");
+        assert_eq!(
+            report(4),
+            "node 4 has received 10 of 50 bytes of a snapshot"
+        );
+        assert_eq!(
+            catch_up(statuses[..1].iter(), NodeId(2)),
+            "waiting for a leader"
+        );
+    }
+}

@@ -1,0 +1,23 @@
+//! Commands that operate a running cluster.
+
+mod backup;
+pub mod every_group;
+mod inspect;
+mod kv;
+mod layout;
+mod members;
+mod membership;
+mod newcomer;
+mod reach;
+mod recover;
+mod restore_shards;
+mod transactions;
+
+pub(crate) use backup::{backup, restore};
+pub(crate) use inspect::inspect;
+pub(crate) use kv::kv;
+pub(crate) use layout::found;
+pub(crate) use members::members;
+pub(crate) use reach::run;
+pub(crate) use recover::recover;
+pub(crate) use transactions::transactions;

@@ -1,0 +1,419 @@
+//! `members --add`: creates a new node's files and adds it to every group.
+
+use super::{
+    every_group::{Change, answer, ensure_in_each, withdraw},
+    layout,
+    membership::{Known, Membership, Survey},
+};
+use crate::{
+    certs::Files,
+    exit_status::{one_line, refusal, refused},
+    node::config::Config,
+    quoted::quoted,
+};
+use anyhow::Context as _;
+use consensus_core::{Boot, DiskId, GroupId, Index, NodeId, runtime::ManageError, storage::wal};
+use net_quic::{Client, ClusterCa, HostAddress, Role, member_at, node};
+use std::{
+    fmt::Write as _,
+    fs, io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// Adds a node at `host`, creating its files next to the configuration file `beside`. Resumes an
+/// interrupted command for the same address.
+///
+/// # Errors
+/// A refusal if a group does not accept the node.
+pub(super) async fn add(
+    client: &Client,
+    groups: &[GroupId],
+    beside: &Path,
+    host: &HostAddress,
+    within: Duration,
+) -> anyhow::Result<String> {
+    let folder = beside.parent().unwrap_or(Path::new(""));
+    let authority = ClusterCa::load(folder).map_err(refused)?;
+    let config = Config::read(beside)?;
+    let members = members_of_each(client, groups).await?;
+    if let Some((number, known)) = reached_at(host, &config, &members).next() {
+        if config.listed().contains_key(number) {
+            return Err(refusal(format!(
+                "node {number} has the address {host}: name another, or remove that node first, with `--remove {number}`"
+            )));
+        }
+        let newcomer = Newcomer::new(*number, folder);
+        let disk = newcomer.disk(known).ok_or_else(|| {
+            refusal(format!(
+                "node {number} has the address {host}, and {} is not its file: remove that node first, with `--remove \
+                 {number}`",
+                newcomer.config.display()
+            ))
+        })?;
+        let votes = |group: &Membership| group.members.get(number).is_some_and(|known| known.votes);
+        if members.iter().all(votes) {
+            return Ok(format!(
+                "node {number} has the address {host}, and votes already"
+            ));
+        }
+        let add = Change::Add(member_at(*number, disk, host));
+        let added = ensure_in_each(client, groups, &add, within).await;
+        let added = added.map_err(|error| refusal(newcomer.undecided(&error)))?;
+        return Ok(newcomer.taken_in(groups, added, beside));
+    }
+    // Pick an ID above all members, since lower ones may belong to removed nodes. Existing files
+    // rule out further IDs.
+    let all = members.iter().flat_map(|group| group.members.keys());
+    let highest = client.nodes().chain(all.copied()).max();
+    let numbers = highest.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
+    let mut new = numbers.map(|number| Newcomer::new(NodeId(number), folder));
+    let attempt = attempt(host, &members);
+    let is_ours = |new: &Newcomer| {
+        let is_free = !new.config.exists() && !new.data.exists();
+        is_free || new.begun_by(&attempt).is_some()
+    };
+    let newcomer = new.find(is_ours).context("no number is free")?;
+    let disk = match newcomer.begun_by(&attempt) {
+        Some(disk) => disk,
+        None => newcomer.make(&authority, &config, folder, host, &attempt)?,
+    };
+    let member = member_at(newcomer.number, disk, host);
+    match ensure_in_each(client, groups, &Change::Add(member.clone()), within).await {
+        Ok(index) => Ok(newcomer.taken_in(groups, index, beside)),
+        Err(error) if answer(&error) == Some(ManageError::Impossible) => {
+            // Earlier groups may already have added the node, so undo that.
+            if let Err(left) = withdraw(client, groups, member, within).await {
+                let (error, left) = (newcomer.undecided(&error), one_line(&left));
+                return Err(refusal(format!("{error} ({left})")));
+            }
+            newcomer.forget();
+            Err(refusal(format!(
+                "the group does not take in node {}: {}",
+                newcomer.number,
+                one_line(&error)
+            )))
+        }
+        // Keep the files: the next command for this address resumes with them, and a concurrent one
+        // may be using them.
+        Err(error) => Err(refusal(newcomer.undecided(&error))),
+    }
+}
+
+/// Identifies an attempt by the address and each group's membership index. A later command may
+/// reuse an earlier one's files only if this is unchanged. Otherwise the node may have been a
+/// member and voted on another machine.
+fn attempt(host: &HostAddress, groups: &[Membership]) -> String {
+    let mut attempt = host.to_string();
+    for group in groups {
+        let _ = write!(attempt, " {}", group.index);
+    }
+    attempt
+}
+
+/// Removes a node's marker of an interrupted attempt, because the groups have changed its
+/// membership since.
+pub(super) fn settled(beside: &Path, node: NodeId) {
+    let folder = beside.parent().unwrap_or(Path::new(""));
+    let _ = fs::remove_file(Newcomer::new(node, folder).begun);
+}
+
+/// The membership of every group.
+///
+/// # Errors
+/// A refusal if no node reports a group's membership.
+pub(super) async fn members_of_each(
+    client: &Client,
+    groups: &[GroupId],
+) -> anyhow::Result<Vec<Membership>> {
+    let (mut survey, mut members) = (Survey::default(), Vec::new());
+    for group in groups {
+        let seen = match groups.len() {
+            1 => survey.members(client, *group).await,
+            _ => survey.once_started(client, *group).await,
+        };
+        members.push(seen.ok_or_else(|| {
+            refusal(format!(
+                "no node shows the members of group {}: is the cluster up, and does it run raft or multipaxos?",
+                group.0
+            ))
+        })?);
+    }
+    Ok(members)
+}
+
+/// The members whose address is `host`. For an initial member the configuration file takes
+/// precedence: the log has no address for it, or the one it had when it last rejoined.
+pub(super) fn reached_at<'a>(
+    host: &HostAddress,
+    config: &Config,
+    groups: &'a [Membership],
+) -> impl Iterator<Item = (&'a NodeId, &'a Known)> {
+    let listed = config.listed();
+    let all = groups.iter().flat_map(|group| &group.members);
+    all.filter(move |(node, known)| listed.get(*node).or(known.address.as_ref()) == Some(host))
+}
+
+/// A new node and its files.
+struct Newcomer {
+    number: NodeId,
+    files: Files,
+    config: PathBuf,
+    data: PathBuf,
+    /// Marker file that holds the [`attempt`], from the creation of the files until all groups have
+    /// added the node.
+    begun: PathBuf,
+}
+
+impl Newcomer {
+    fn new(number: NodeId, folder: &Path) -> Self {
+        Self {
+            number,
+            files: Files::of(Role::Node(number), folder),
+            config: folder.join(format!("node-{number}.toml")),
+            data: folder.join(format!("data-{number}")),
+            begun: folder.join(format!("node-{number}.toml.begun")),
+        }
+    }
+
+    /// The disk ID of a node that an earlier command created here. `None` if the group lists a
+    /// different disk.
+    fn disk(&self, known: &Known) -> Option<DiskId> {
+        let disk = Config::read(&self.config).ok()?.disk?.0;
+        (known.disk == Some(disk.to_string())).then_some(disk)
+    }
+
+    /// The disk ID of a node created by an earlier command with the same [`attempt`], interrupted
+    /// before any group added it. `None` if the node has run here since, because its log may hold
+    /// promises.
+    fn begun_by(&self, attempt: &str) -> Option<DiskId> {
+        let begun = fs::read_to_string(&self.begun).ok()?;
+        let disk = Config::read(&self.config).ok()?.disk?.0;
+        let found = wal::inspect(&self.data).ok()?;
+        let is_unused = found.disk == disk && found.boot == Boot::default();
+        (begun == attempt && is_unused).then_some(disk)
+    }
+
+    /// Creates all the files or none. A leftover file would block this ID for the next attempt.
+    fn make(
+        &self,
+        authority: &ClusterCa,
+        config: &Config,
+        folder: &Path,
+        host: &HostAddress,
+        attempt: &str,
+    ) -> anyhow::Result<DiskId> {
+        self.claim()?;
+        let made = self.write(authority, config, folder, host, attempt);
+        if made.is_err() {
+            self.forget();
+        }
+        made
+    }
+
+    /// Claims the node ID by creating its data directory. If that exists, it and the ID's other
+    /// files belong to someone else.
+    fn claim(&self) -> anyhow::Result<()> {
+        let made = fs::DirBuilder::new().mode(0o700).create(&self.data);
+        made.map_err(|error| {
+            let data = self.data.display();
+            refusal(match error.kind() {
+                io::ErrorKind::AlreadyExists => format!(
+                    "{data} is there already. If another command has just made it, repeat this one; if it is a link, remove \
+                     it, and move the new folder to that disk afterwards"
+                ),
+                _ => format!("cannot make {data}: {error}"),
+            })
+        })
+    }
+
+    fn write(
+        &self,
+        authority: &ClusterCa,
+        config: &Config,
+        folder: &Path,
+        host: &HostAddress,
+        attempt: &str,
+    ) -> anyhow::Result<DiskId> {
+        let identity = authority.issue(Role::Node(self.number)).map_err(refused)?;
+        let (certificate, key) = (&self.files.certificate, &self.files.key);
+        identity.save(certificate, key).map_err(refused)?;
+        let disk = node::init(&self.data, identity.name().cluster, self.number).map_err(refused)?;
+        fs::write(&self.begun, attempt)
+            .with_context(|| format!("cannot write {}", self.begun.display()))
+            .map_err(refused)?;
+        let text = configuration(self.number, disk, config, folder, host);
+        crate::output::write_file(&self.config, &text)?;
+        Ok(disk)
+    }
+
+    /// Removes the files. The node was never a member, so they hold no promises.
+    fn forget(&self) {
+        let Files {
+            certificate, key, ..
+        } = &self.files;
+        for file in [certificate, key, &self.config, &self.begun] {
+            let _ = fs::remove_file(file);
+        }
+        let _ = fs::remove_dir_all(&self.data);
+    }
+
+    /// Removes the marker file, and returns the operator's next steps.
+    fn taken_in(&self, groups: &[GroupId], index: Index, beside: &Path) -> String {
+        let _ = fs::remove_file(&self.begun);
+        let (number, program) = (self.number, crate::program::name());
+        format!(
+            "node {number} belongs to {}; start it, then let it vote:\n  \
+             {program} node --config {}\n  {program} members --config {} --promote {number}",
+            match groups.len() {
+                1 => format!("the group as of entry {index}"),
+                count => format!("all {count} groups"),
+            },
+            quoted(&self.config.display().to_string()),
+            quoted(&beside.display().to_string())
+        )
+    }
+
+    /// The error for a node that may be a member of only some groups.
+    fn undecided(&self, error: &anyhow::Error) -> String {
+        let number = self.number;
+        format!(
+            "node {number} may not belong to every group: {}. Repeat the command to go on, or remove the node with \
+             `--remove {number}`",
+            one_line(error)
+        )
+    }
+}
+
+/// The new node's configuration file. Initial members, groups and the revocation list are copied
+/// from `config`.
+fn configuration(
+    number: NodeId,
+    disk: DiskId,
+    config: &Config,
+    folder: &Path,
+    host: &HostAddress,
+) -> String {
+    let mut text = String::new();
+    if config.groups > 1 {
+        let _ = writeln!(text, "groups = {}", config.groups);
+    }
+    let _ = write!(
+        text,
+        "algorithm = \"{}\"\nnode = {number}\nlisten = \"{}\"\ndata = \"data-{number}\"\ndisk = \"{disk}\"\n\
+         joins = \"new\"\n\n[identity]\ncertificate = \"node-{number}.pem\"\nkey = \"node-{number}.key\"\n\
+         authority = \"ca.pem\"\n",
+        config.algorithm,
+        layout::listen(host)
+    );
+    if let Some(revoked) = &config.identity.revoked {
+        let file = revoked.strip_prefix(folder).unwrap_or(revoked);
+        let file = toml::Value::from(file.display().to_string());
+        let _ = writeln!(text, "revoked = {file}");
+    }
+    for peer in &config.peers {
+        let _ = write!(
+            text,
+            "\n[[peer]]\nnode = {}\naddress = \"{}\"\n",
+            peer.node, peer.address
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use net_quic::ClusterDir;
+    use serde_json::json;
+    use std::os::unix::fs::symlink;
+
+    fn config() -> Config {
+        let config = "algorithm = \"raft\"\nnode = 1\nlisten = \"10.0.0.1:1\"\ndata = \"data\"\n[identity]\n\
+                      certificate = \"a\"\nkey = \"b\"\nauthority = \"c\"\n\
+                      [[peer]]\nnode = 1\naddress = \"10.0.0.1:1\"\n[[peer]]\nnode = 3\naddress = \"10.0.0.3:2\"\n\
+                      [[peer]]\nnode = 2\naddress = \"10.0.0.2:1\"\n";
+        toml::from_str(config).expect("it is good")
+    }
+
+    /// Two commands may pick the same ID, and an operator may have symlinked the directory to a
+    /// disk.
+    #[test]
+    fn what_others_have_made_for_a_node_of_that_number_stays() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let folder = dir.path().join("cluster");
+        let founder = "127.0.0.1:1".parse().expect("it is an address");
+        ClusterDir::open_or_create(&folder, &[founder]).expect("it is new");
+        let authority = ClusterCa::load(&folder).expect("it was made");
+        let host = "127.0.0.1:4".parse().expect("it can be reached");
+        let newcomer = Newcomer::new(NodeId(4), &folder);
+        let make = || newcomer.make(&authority, &config(), &folder, &host, "");
+
+        symlink("disk/data-4", &newcomer.data).expect("nothing is there");
+        make().expect_err("the folder behind the link is not there");
+        fs::remove_file(&newcomer.data).expect("the link is kept");
+
+        make().expect("nothing is in its way");
+        let files = || {
+            let Files {
+                certificate, key, ..
+            } = &newcomer.files;
+            let identity = newcomer.data.join("identity");
+            [certificate, key, &newcomer.config, &identity].map(|file| fs::read(file).ok())
+        };
+        let before = files();
+        assert!(before.iter().all(Option::is_some));
+        make().expect_err("another command was faster");
+        assert_eq!(files(), before);
+    }
+
+    /// Regression test: the command was interrupted while waiting for a leader, and each retry used
+    /// another ID.
+    #[test]
+    fn an_add_that_was_cut_off_before_any_group_knew_the_node_goes_on_with_it() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let folder = dir.path().join("cluster");
+        let founder = "127.0.0.1:1".parse().expect("it is an address");
+        ClusterDir::open_or_create(&folder, &[founder]).expect("it is new");
+        let authority = ClusterCa::load(&folder).expect("it was made");
+        let [host, other] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
+        let members = |index: u64| {
+            let status = json!({ "members": { "index": index, "voters": [{ "node": 1 }] } });
+            [Membership::newest([&status]).expect("it has members")]
+        };
+        let first = attempt(&host, &members(7));
+        let newcomer = Newcomer::new(NodeId(4), &folder);
+        assert_eq!(newcomer.begun_by(&first), None);
+        let made = newcomer.make(&authority, &config(), &folder, &host, &first);
+        let disk = made.expect("nothing is in its way");
+        let begun = |host, index| newcomer.begun_by(&attempt(host, &members(index)));
+        assert_eq!(begun(&host, 7), Some(disk));
+        assert_eq!(begun(&other, 7), None, "another command makes it");
+        // The node may have been added, voted on another machine, and been removed.
+        assert_eq!(begun(&host, 9), None);
+        settled(&newcomer.config, NodeId(4));
+        assert_eq!(begun(&host, 7), None);
+    }
+
+    #[test]
+    fn a_founder_is_where_the_file_says_and_another_node_where_the_log_says() {
+        let config = config();
+        // Node 2 was removed. Node 3 has rejoined and then moved. Node 4 was added.
+        let status = json!({ "members": { "index": 9, "voters": [
+            { "node": 1, "disk": null, "address": null },
+            { "node": 3, "disk": "07", "address": "10.0.0.3:1" },
+            { "node": 4, "disk": "08", "address": "10.0.0.4:1" },
+        ] } });
+        let members = [Membership::newest([&status]).expect("it has members")];
+        let at = |host: &str| {
+            let host = host.parse().expect("it can be reached");
+            let mut found = reached_at(&host, &config, &members);
+            found.next().map(|(node, _)| node.0)
+        };
+        assert_eq!(at("10.0.0.1:1"), Some(1));
+        assert_eq!(at("10.0.0.2:1"), None);
+        assert_eq!((at("10.0.0.3:1"), at("10.0.0.3:2")), (None, Some(3)));
+        assert_eq!(at("10.0.0.4:1"), Some(4));
+    }
+}

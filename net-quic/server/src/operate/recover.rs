@@ -1,0 +1,323 @@
+//! `consensus-node recover`: creates a new cluster from the surviving nodes after a loss of quorum.
+
+use super::layout;
+use crate::{
+    exit_status::{DONE, INTERRUPTED, one_line, refusal, refused},
+    flags::RecoverFlags,
+    interrupt,
+    node::advice,
+    progress::Activity,
+    wal,
+};
+use consensus_core::{
+    Contract, Index, NodeId,
+    runtime::Runnable,
+    storage::{
+        founding::Founding,
+        wal::{OpenError, RealFileSystem},
+    },
+};
+use consensus_node_core::registry::{Registry, Visitor};
+use net_quic::{
+    ClusterDir,
+    backup::Backup,
+    recovery::{self, RecoveryError, Survivor},
+};
+use std::{
+    collections::BTreeSet,
+    io::ErrorKind,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+/// Runs `recover`.
+///
+/// # Errors
+/// A refusal if a survivor cannot be read, or the data loss was not accepted.
+pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
+    let places = layout::places(&flags.at)?;
+    let mut attempt = Attempt {
+        flags,
+        places: &places,
+        named: protocol(&flags.survivors)?,
+        result: None,
+    };
+    R::each(&mut attempt);
+    let (name, founded) = attempt.result.ok_or_else(|| {
+        refusal("these folders are of no protocol that keeps a replicated log and is known here")
+    })?;
+    if let Err(error) = &founded
+        && let Some(RecoveryError::Stopped) = error.downcast_ref()
+    {
+        return Ok(INTERRUPTED);
+    }
+    if let (Some(cluster), Some(into)) = (founded?, &flags.into) {
+        layout::finish(&cluster, into, (name, None), &flags.at)?;
+    }
+    Ok(DONE)
+}
+
+/// The protocol named in the directories. `None` if all are from the first release, which did not
+/// record it, or that file is corrupt. The records then identify the protocol.
+fn protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
+    for dir in dirs {
+        let founding = match Founding::read(&RealFileSystem, dir) {
+            Err(error) if is_corruption(&error) => None,
+            founding => founding.map_err(refused)?,
+        };
+        if let Some(name) = founding.and_then(|founding| founding.protocol) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+struct Attempt<'a> {
+    flags: &'a RecoverFlags,
+    places: &'a [SocketAddr],
+    named: Option<String>,
+    result: Option<(&'static str, anyhow::Result<Option<ClusterDir>>)>,
+}
+
+impl Visitor for Attempt<'_> {
+    fn visit<A: Runnable>(&mut self) {
+        let is_named = self.named.as_ref().is_none_or(|name| name == A::NAME);
+        if self.result.is_some() || !is_named || A::CONTRACT != Contract::ReplicatedLog {
+            return;
+        }
+        let activity = Activity::begin("recover", "reading the surviving data directories");
+        let read = read::<A>(&self.flags.survivors, self.named.is_some());
+        drop(activity);
+        // If no directory names a protocol, another one may be able to decode these records.
+        if matches!(read, Err(RecoveryError::Records { .. })) && self.named.is_none() {
+            return;
+        }
+        let found = |into: &Path, best: &Survivor| {
+            let step = format!("writing the data directories in {}", into.display());
+            let _activity = Activity::begin("recover", step);
+            let founded = interrupt::stoppable(|stopped| {
+                recovery::recover_unless::<A>(stopped, best, into, self.places)
+            })?;
+            founded.map_err(|error| match error {
+                RecoveryError::Stopped => error.into(),
+                _ => refused(error),
+            })
+        };
+        let read = read.map_err(unread);
+        let founded = read.and_then(|read| {
+            report_damage(&read, self.flags.into.is_some())?;
+            report_and_recover(self.flags, &read.survivors, found)
+        });
+        self.result = Some((A::NAME, founded));
+    }
+}
+
+/// The error for an unusable directory. Omits the advice to rejoin, which is impossible without a
+/// quorum.
+fn unread(error: RecoveryError) -> anyhow::Error {
+    match error {
+        RecoveryError::Log(error @ OpenError::NotFormatted { .. }) => wal::unread(error),
+        error => refusal(advice(one_line(&error.into()), false)),
+    }
+}
+
+/// The contents of the data directories.
+#[derive(Default)]
+struct Read {
+    survivors: Vec<Survivor>,
+    /// One line for each corrupt directory.
+    damage: Vec<String>,
+    /// The newest intact snapshot of each corrupt directory that has one.
+    snapshots: Vec<Backup>,
+}
+
+/// Reads the directories as protocol `A`. `is_named` is whether any of them names `A`. If not,
+/// undecodable records are an error even in a corrupt log.
+fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryError> {
+    let mut read = Read::default();
+    for dir in dirs {
+        // Each group has its own snapshots, so this fallback works only for a single group.
+        let has_groups = dir.join("groups").exists();
+        let shown = dir.display();
+        let line = match Survivor::read::<A>(dir) {
+            Ok(survivor) => {
+                read.survivors.push(survivor);
+                continue;
+            }
+            Err(RecoveryError::Snapshot(error)) => format!(
+                "left out: {shown}, because its log rests on a snapshot that is not whole: {}",
+                error.problem()
+            ),
+            Err(RecoveryError::Log(error)) if is_corruption(&error) && !has_groups => {
+                let why = advice(one_line(&error.into()), false);
+                match Survivor::read_damaged::<A>(dir) {
+                    Ok(survivor) if survivor.last() > Index::ZERO => {
+                        read.survivors.push(survivor);
+                        format!("{shown} counts up to the damage in its log: {why}")
+                    }
+                    Err(error @ RecoveryError::Records { .. }) if !is_named => return Err(error),
+                    _ => format!("left out: {shown}, because its log is damaged: {why}"),
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        read.damage.push(line);
+        let snapshot = Backup::newest_in(&dir.join("snapshots"));
+        read.snapshots.extend(snapshot);
+    }
+    Survivor::share_session_limit(&mut read.survivors);
+    Ok(read)
+}
+
+/// Whether a file is corrupt or missing, or its disk is failing. Any other error is a usage
+/// mistake.
+fn is_corruption(error: &OpenError) -> bool {
+    use OpenError::{Damaged, Io, MissingSegment, OlderCopy};
+    match error {
+        Damaged(_) | MissingSegment { .. } | OlderCopy { .. } => true,
+        Io {
+            operation: "read",
+            source,
+            ..
+        } => source.kind() != ErrorKind::PermissionDenied,
+        _ => false,
+    }
+}
+
+/// Prints the corrupt directories, and their newest snapshot if the best survivor does not cover
+/// it.
+///
+/// # Errors
+/// A refusal if no survivor is usable, or the new cluster would have less data than that snapshot.
+fn report_damage(read: &Read, founds: bool) -> anyhow::Result<()> {
+    for line in &read.damage {
+        crate::output::showln!("{line}");
+    }
+    let program = crate::program::name();
+    let best = Survivor::best(&read.survivors);
+    let snapshots = read.snapshots.iter();
+    let newest = snapshots.max_by_key(|snapshot| snapshot.manifest().index);
+    let lacks = |snapshot: &&Backup| best.is_none_or(|best| !best.covers(snapshot.manifest()));
+    let newest = newest.filter(lacks);
+    let way = newest.map(|snapshot| {
+        let (file, last) = (snapshot.file().display(), snapshot.manifest().index);
+        format!(
+            "the whole state at entry {last} is left in {file}: found a new cluster on it, without what came later, with \
+             `{program} restore {file} DIR --at HOST:PORT,…`, or on a backup that is newer"
+        )
+    });
+    match way {
+        Some(way) if founds || best.is_none() => Err(refusal(way)),
+        Some(way) => {
+            crate::output::showln!("{way}");
+            Ok(())
+        }
+        None if best.is_none() && !read.damage.is_empty() => Err(refusal(format!(
+            "none of these folders has a whole state: found a new cluster on a backup, with `{program} restore`",
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Prints what survives and what may be lost, and creates the new cluster if the loss was accepted.
+fn report_and_recover(
+    flags: &RecoverFlags,
+    survivors: &[Survivor],
+    found: impl FnOnce(&Path, &Survivor) -> anyhow::Result<ClusterDir>,
+) -> anyhow::Result<Option<ClusterDir>> {
+    if let Some(other) = survivors
+        .iter()
+        .find(|s| s.cluster() != survivors[0].cluster())
+    {
+        return Err(refusal(format!(
+            "{} and {} belong to different clusters",
+            survivors[0].dir().display(),
+            other.dir().display()
+        )));
+    }
+    let best = Survivor::best(survivors).ok_or_else(|| refusal("no data folder was named"))?;
+    for survivor in survivors {
+        crate::output::showln!("{survivor}");
+    }
+    crate::output::showln!("best: {}", best.dir().display());
+    let (last, committed) = (best.last(), best.committed());
+    crate::output::showln!("kept: entries 1 to {last}, with the clients' sessions");
+    if committed < last {
+        crate::output::showln!(
+            "of these, what follows entry {committed} was perhaps never acknowledged"
+        );
+    }
+    crate::output::showln!(
+        "LOST: every entry after {}. The nodes that are missing may have acknowledged some without this one, and \
+         nothing here can tell how many",
+        best.last()
+    );
+    let folders = survivors.iter();
+    let folders = folders.map(|survivor| (survivor.node(), survivor.is_damaged()));
+    if let Some(advice) = start_instead(folders) {
+        crate::output::showln!("{advice}");
+    }
+    match &flags.into {
+        None => Ok(None),
+        Some(_) if !flags.accept_loss => Err(refusal(
+            "nothing was written: add --accept-loss to found a new cluster without what may be lost",
+        )),
+        Some(into) => found(into, best).map(Some),
+    }
+}
+
+/// The advice to restart the nodes instead, if that may work. `folders` gives each directory's node
+/// and whether it is corrupt.
+fn start_instead(folders: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
+    let (damaged, whole): (Vec<_>, Vec<_>) = folders.partition(|(_, is_damaged)| *is_damaged);
+    // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
+    let nodes: BTreeSet<_> = whole.into_iter().map(|(node, _)| node).collect();
+    let these = match damaged.is_empty() {
+        true => "these",
+        false => "the undamaged",
+    };
+    // The advice is conditional, because a removed node's directory and an old copy are intact too.
+    (nodes.len() > 1).then(|| {
+        format!(
+            "if {these} {} nodes are most of today's members, and have their newest folders, start them instead: then \
+             nothing is lost",
+            nodes.len()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A directory that `--rejoin` moved aside lacks later votes, and must not be started.
+    #[test]
+    fn two_folders_of_one_node_are_no_majority() {
+        let advice = |folders: &[(u16, bool)]| {
+            let folders = folders.iter();
+            start_instead(folders.map(|(node, is_damaged)| (NodeId(*node), *is_damaged)))
+        };
+        assert_eq!(advice(&[(3, false), (3, false)]), None);
+        assert_eq!(advice(&[(1, false), (3, true)]), None);
+        let said = advice(&[(1, false), (3, false), (3, false)]).unwrap_or_default();
+        assert!(said.starts_with("if these 2 nodes"), "{said}");
+        let said = advice(&[(1, false), (2, true), (3, false)]).unwrap_or_default();
+        assert!(said.starts_with("if the undamaged 2 nodes"), "{said}");
+    }
+
+    /// That advice is for starting a node, and is dangerous while the quorum is lost.
+    #[test]
+    fn no_folder_comes_with_the_advice_to_format_it_or_to_rejoin() {
+        let said = |error: OpenError| unread(error.into()).to_string();
+        let dir = std::env::temp_dir().join("xtask-no-such-folder");
+        let slip = said(OpenError::NotFormatted { dir });
+        assert!(slip.starts_with("there is no folder"), "{slip}");
+        let dir = std::env::temp_dir();
+        assert!(said(OpenError::NotFormatted { dir }).ends_with("holds no log"));
+        let lost = said(OpenError::MissingSegment {
+            file: "1.wal".into(),
+            why: "it was sealed",
+        });
+        assert!(lost.ends_with("put it back"), "{lost}");
+    }
+}

@@ -1,0 +1,35 @@
+//! `consensus-node restore` for a shard backup, which is written into a new, running cluster.
+
+use super::reach;
+use crate::{
+    exit_status::{DONE, INTERRUPTED, refused},
+    flags::Nodes,
+    progress::Progress,
+};
+use net_quic::backup::ShardBackup;
+
+/// # Errors
+/// A refusal if the backup was not restored completely.
+pub(super) fn restore(backup: &ShardBackup, nodes: &Nodes) -> anyhow::Result<u8> {
+    let status = reach::run_stoppable(async {
+        let client = reach::client_to(nodes)?;
+        // Show progress only after the first keys, so that a rejected restore prints a single line.
+        let mut progress = None;
+        let begin = || Progress::new("restore", backup.keys(), "keys");
+        let written = |keys| progress.get_or_insert_with(begin).at(keys, "");
+        let restored = client.restore_shards(backup, written).await;
+        if let Some(progress) = progress {
+            progress.end(if restored.is_ok() { "done" } else { "failed" });
+        }
+        restored.map_err(refused)?;
+        let (keys, file) = (backup.keys(), backup.file().display());
+        crate::output::showln!("the store holds the {keys} keys of {file}: clients may use it now");
+        Ok(DONE)
+    })?;
+    if status == INTERRUPTED {
+        crate::output::eshowln!(
+            "problem: the store may hold a part of the backup, and must not be used: restore again, into another cluster if that is refused"
+        );
+    }
+    Ok(status)
+}

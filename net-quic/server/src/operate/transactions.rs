@@ -1,0 +1,287 @@
+//! `consensus-node transactions`: lists the in-doubt transactions of a service's participants, and
+//! makes heuristic decisions.
+
+use super::reach;
+use crate::{
+    exit_status::{DONE, FAILED, refusal, refused},
+    flags::{Settlement, TransactionsFlags},
+};
+use comfy_table::{Table, presets};
+use consensus_core::{
+    NodeId,
+    contract::atomic_commit::{Outcome, Transaction},
+    replicated::HOSTED,
+};
+use net_quic::{CallError, Client, Transactions};
+use serde_json::{Map, Value, json};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::task::JoinSet;
+
+const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+
+/// A participant's in-doubt transactions, each with the nodes that know or can decide its outcome.
+type Listed = Result<Vec<(Transaction, Vec<NodeId>)>, CallError>;
+
+/// Runs `transactions`.
+///
+/// # Errors
+/// A refusal if no node responds, or a transaction cannot be settled.
+pub(crate) fn transactions(flags: &TransactionsFlags) -> anyhow::Result<u8> {
+    reach::run(async {
+        let client = reach::service(&flags.cluster, &flags.at)?;
+        match (&flags.settle, flags.node) {
+            (Some(settlement), Some(node)) => {
+                settle(&client, NodeId(node), settlement, flags.coordinator_lost).await
+            }
+            _ => show(&list(&client).await, flags.json),
+        }
+    })
+}
+
+/// Queries all nodes concurrently. A node that only coordinates lists nothing.
+async fn list(client: &Client) -> BTreeMap<NodeId, Listed> {
+    let mut asked = JoinSet::new();
+    for node in client.nodes() {
+        let transactions = client.transactions(node).with_timeout(ANSWERED_WITHIN);
+        asked.spawn(async move { (node, transactions.in_doubt(node).await) });
+    }
+    asked.join_all().await.into_iter().collect()
+}
+
+fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
+    let mut all = Map::new();
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header(["node", "transaction", "ended by"]);
+    let mut is_well = true;
+    for (node, listed) in found {
+        let listed = match listed {
+            Ok(listed) => listed,
+            Err(error) => {
+                crate::output::eshowln!("problem: node {node}: {error}");
+                is_well = false;
+                all.insert(node.to_string(), Value::Null);
+                continue;
+            }
+        };
+        for (transaction, deciders) in listed {
+            is_well &= !deciders.is_empty();
+            table.add_row([
+                node.to_string(),
+                transaction.to_string(),
+                ended_by(deciders),
+            ]);
+        }
+        let listed = listed.iter().map(|(transaction, deciders)| {
+            let deciders: Vec<_> = deciders.iter().map(|node| node.0).collect();
+            json!({ "transaction": transaction.to_string(), "ended_by": deciders })
+        });
+        all.insert(node.to_string(), listed.collect());
+    }
+    // The nodes may be running and reject the query.
+    if found.values().all(Result::is_err) {
+        return Err(refusal("no node lists its transactions"));
+    }
+    if is_json {
+        crate::output::showln!("{}", Value::Object(all));
+    } else if table.is_empty() {
+        crate::output::showln!("no transaction is in doubt at the nodes that answer");
+    } else {
+        crate::output::showln!("{table}");
+    }
+    Ok(if is_well { DONE } else { FAILED })
+}
+
+/// A node's name in messages.
+fn called(node: NodeId) -> String {
+    match node {
+        HOSTED => "the replicated coordinator".to_owned(),
+        node => format!("node {node}"),
+    }
+}
+
+/// Describes who can resolve an in-doubt transaction.
+fn ended_by(deciders: &[NodeId]) -> String {
+    if deciders.is_empty() {
+        return "an operator: see docs/operating/in-doubt.md".to_owned();
+    }
+    let nodes: Vec<_> = deciders.iter().map(|node| called(*node)).collect();
+    nodes.join(" or ")
+}
+
+/// The nodes that can resolve a transaction. `None` if the participant does not list it.
+async fn deciders(
+    transactions: &Transactions,
+    node: NodeId,
+    transaction: Transaction,
+) -> Result<Option<Vec<NodeId>>, CallError> {
+    let listed = transactions.in_doubt(node).await?;
+    let listed = listed.into_iter().find(|(id, _)| *id == transaction);
+    Ok(listed.map(|(_, deciders)| deciders))
+}
+
+async fn settle(
+    client: &Client,
+    node: NodeId,
+    settlement: &Settlement,
+    is_coordinator_lost: bool,
+) -> anyhow::Result<u8> {
+    let Settlement {
+        transaction,
+        outcome,
+    } = *settlement;
+    let transactions = client.transactions(transaction.coordinator);
+    let transactions = transactions.with_timeout(ANSWERED_WITHIN);
+    let listed = deciders(&transactions, node, transaction).await;
+    // Check first, because the node would accept the decision and silently ignore it.
+    let Some(waits_for) = listed.map_err(refused)? else {
+        return Err(refusal(format!(
+            "node {node} is not in doubt about {transaction}: without --settle this command lists what it is in doubt about"
+        )));
+    };
+    // Ask the coordinator: it may be reachable from here although the participant is cut off from
+    // it.
+    let told = transactions.outcome(transaction).await;
+    if let Some(why) = objection(settlement, &told, &waits_for, is_coordinator_lost) {
+        return Err(refusal(why));
+    }
+    let settled = transactions.settle(node, transaction, outcome).await;
+    settled.map_err(refused)?;
+    // Three-phase commit accepts the decision but ignores it.
+    if let Ok(Some(deciders)) = deciders(&transactions, node, transaction).await
+        && !deciders.is_empty()
+    {
+        return Err(refusal(format!(
+            "node {node} is still in doubt about {transaction}: three-phase commit takes no decision from an operator, and goes \
+             on when the nodes for which it waits are back"
+        )));
+    }
+    crate::output::showln!(
+        "node {node} {} {transaction}; it stays listed if its database cannot do so",
+        match outcome {
+            Outcome::Commit => "commits",
+            Outcome::Abort => "aborts",
+        }
+    );
+    Ok(DONE)
+}
+
+/// The reason not to settle, if any, given the coordinator's response `told`. `deciders` are the
+/// nodes that the participant is waiting for.
+fn objection(
+    settlement: &Settlement,
+    told: &Result<Option<Outcome>, CallError>,
+    deciders: &[NodeId],
+    is_coordinator_lost: bool,
+) -> Option<String> {
+    let transaction = settlement.transaction;
+    match told {
+        Ok(Some(known)) => {
+            (*known != settlement.outcome).then(|| contradicted(transaction, *known))
+        }
+        _ if is_coordinator_lost => None,
+        Ok(None) => (!deciders.is_empty()).then(|| forgotten(transaction)),
+        Err(error) => Some(unknown(transaction, error)),
+    }
+}
+
+fn contradicted(transaction: Transaction, known: Outcome) -> String {
+    let (known, word) = match known {
+        Outcome::Commit => ("committed", "commit"),
+        Outcome::Abort => ("aborted", "abort"),
+    };
+    format!(
+        "{} has {known} {transaction}, which counts at every participant: to settle it, write \
+         --settle {transaction}={word}",
+        called(transaction.coordinator)
+    )
+}
+
+/// Explains why a transaction unknown to its coordinator is not settled: the coordinator will send
+/// its presumed outcome, which may differ.
+fn forgotten(transaction: Transaction) -> String {
+    format!(
+        "{} has no record of {transaction}, and ends it as soon as the participant reaches it: check the network between \
+         them, and wait. If that is in vain, compare the databases, and add --coordinator-lost",
+        called(transaction.coordinator)
+    )
+}
+
+/// Explains why a transaction is not settled while its coordinator has not reported the outcome.
+fn unknown(transaction: Transaction, error: &CallError) -> String {
+    let coordinator = transaction.coordinator;
+    let why = match error {
+        // The coordinator has the query, and responds once there is an outcome.
+        CallError::Timeout => format!("{} has not decided it yet", called(coordinator)),
+        error => error.to_string(),
+    };
+    let (missing, address) = match coordinator {
+        HOSTED => ("nodes until a majority runs".to_owned(), "their addresses"),
+        node => (called(node), "its address"),
+    };
+    format!(
+        "{transaction} may end differently ({why}): start {missing}, or correct {address} in --at, and wait. Only if the \
+         coordinator is lost for good, compare the databases, and add --coordinator-lost"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use consensus_core::Boot;
+
+    #[test]
+    fn a_transaction_that_needs_an_operator_is_a_problem_and_one_that_waits_for_a_node_is_none() {
+        let transaction = Transaction {
+            coordinator: NodeId(1),
+            boot: Boot(1),
+            sequence: 7,
+        };
+        let status = |one: Listed, other: Listed| {
+            let found = [(NodeId(2), one), (NodeId(3), other)];
+            show(&BTreeMap::from(found), false).ok()
+        };
+        let none = || Ok(Vec::new());
+        let waits_for = |deciders: &[NodeId]| Ok(vec![(transaction, deciders.to_vec())]);
+        assert_eq!(status(none(), waits_for(&[NodeId(1)])), Some(DONE));
+        assert_eq!(status(none(), waits_for(&[])), Some(FAILED));
+        let silent = || Err(CallError::Timeout);
+        assert_eq!(status(none(), silent()), Some(FAILED));
+        assert_eq!(status(silent(), silent()), None);
+    }
+
+    #[test]
+    fn a_decision_against_the_known_outcome_is_refused_with_that_outcome() {
+        let transaction = "3:1:7=abort".parse::<Settlement>().expect("it is one");
+        let said = contradicted(transaction.transaction, Outcome::Commit);
+        assert!(said.starts_with("node 3 has committed 3:1:7"), "{said}");
+        assert!(said.ends_with("--settle 3:1:7=commit"), "{said}");
+    }
+
+    /// A restarted coordinator aborts its undecided transactions, while an operator could commit
+    /// one in a single database.
+    #[test]
+    fn what_a_coordinator_has_no_record_of_is_left_to_it() {
+        let settlement = "1:1:7=commit".parse::<Settlement>().expect("it is one");
+        let deciders = [NodeId(1), NodeId(3)];
+        let said = objection(&settlement, &Ok(None), &deciders, false);
+        let said = said.expect("it ends by itself");
+        assert!(said.starts_with("node 1 has no record of 1:1:7"), "{said}");
+        assert_eq!(objection(&settlement, &Ok(None), &deciders, true), None);
+        assert_eq!(objection(&settlement, &Ok(None), &[], false), None);
+    }
+
+    /// Its pseudo ID is not a node that an operator could start.
+    #[test]
+    fn a_replicated_coordinator_is_called_by_no_number() {
+        let transaction = Transaction {
+            coordinator: HOSTED,
+            boot: Boot(1),
+            sequence: 7,
+        };
+        let waits = ended_by(&[HOSTED, NodeId(3)]);
+        assert_eq!(waits, "the replicated coordinator or node 3");
+        let said = unknown(transaction, &CallError::Timeout);
+        assert!(said.contains("start nodes until a majority runs"), "{said}");
+    }
+}

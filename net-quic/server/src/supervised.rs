@@ -1,0 +1,211 @@
+//! The protocol between a node and the process that started it: one line of JSON each way. The node reports
+//! its address, then receives the addresses of its peers. So every node may bind port 0, and two clusters
+//! never compete for a port.
+//!
+//! ```text
+//! node    → stdout   {"ready":{"node":1,"address":"127.0.0.1:40123"}}
+//! parent  → stdin    {"peers":[{"node":1,"address":"127.0.0.1:40123"},…]}
+//! ```
+//!
+//! When the parent runs on another machine, the node ends when its input ends. A parent that may inject disk
+//! faults continues with commands, and gets an answer to each:
+//!
+//! ```text
+//! parent  → stdin    {"disk":"eio 50"}
+//! node    → stdout   {"refused":null}
+//! ```
+
+use anyhow::{Context as _, bail};
+use rustix::process::{Signal, getpid, getppid, kill_process};
+use serde::{Deserialize, Serialize};
+use std::{
+    env, fs,
+    io::{BufRead as _, Write as _},
+    net::SocketAddr,
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+    time::Duration,
+};
+
+/// On systems without a parent-death signal.
+const PARENT_CHECKED_EVERY: Duration = Duration::from_millis(200);
+
+/// The address of one node.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct NodeAddress {
+    /// Its number.
+    pub node: u16,
+    /// Its QUIC address.
+    pub address: SocketAddr,
+}
+
+/// The message of the node.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Ready {
+    /// The node's own address.
+    pub ready: NodeAddress,
+}
+
+/// The message of the parent.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Peers {
+    /// The addresses of all nodes, including the receiver.
+    pub peers: Vec<NodeAddress>,
+}
+
+/// A fault for the node's disk.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DiskCommand {
+    /// Such as `eio 50`.
+    pub disk: String,
+}
+
+/// The answer of the node.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DiskAnswer {
+    /// Why the command was refused; null when it was carried out.
+    pub refused: Option<String>,
+    /// Whether the fault before had not taken effect yet.
+    #[serde(default)]
+    pub waited: bool,
+}
+
+/// Kills this process when its parent ends, for whatever reason.
+///
+/// On Linux the kernel sends SIGKILL, which also ends a stopped process. It does so when the *thread*
+/// that started this process exits, so a parent must start nodes from a thread that lives as long as
+/// they should.
+///
+/// # Errors
+/// When the parent has died before the call.
+pub fn die_with(parent: u32) -> anyhow::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
+        .context("asking to be killed with the parent")?;
+    if !is_parent(parent) {
+        bail!("process {parent}, which started this node, has ended");
+    }
+    if !cfg!(target_os = "linux") {
+        watch_parent(parent)?;
+    }
+    Ok(())
+}
+
+fn is_parent(process: u32) -> bool {
+    getppid().is_some_and(|pid| pid.as_raw_nonzero().get().unsigned_abs() == process)
+}
+
+/// Starts a thread that kills this process once it has been reparented.
+///
+/// The thread does not run while the node is stopped. But each node has its own process group, and
+/// POSIX sends SIGHUP and SIGCONT to a group with a stopped member when the group becomes orphaned.
+fn watch_parent(parent: u32) -> anyhow::Result<()> {
+    let watch = move || {
+        while is_parent(parent) {
+            std::thread::sleep(PARENT_CHECKED_EVERY);
+        }
+        let _ = kill_process(getpid(), Signal::KILL);
+    };
+    let thread = std::thread::Builder::new().name("parent watcher".to_owned());
+    thread.spawn(watch).context("starting a thread")?;
+    Ok(())
+}
+
+/// Gives this process the name of its program, which `pgrep` finds: its parent has started it as `/proc/self/exe`, and
+/// so the kernel calls it `exe`.
+pub fn take_name() {
+    let program = env::args_os().next().unwrap_or_default();
+    if let Some(name) = Path::new(&program).file_name() {
+        // A process that is called `exe` works as well.
+        let _ = fs::write("/proc/self/comm", name.as_bytes());
+    }
+}
+
+/// Reports this node's address to the parent.
+pub fn say_ready(place: NodeAddress) -> anyhow::Result<()> {
+    say(&Ready { ready: place }).context("telling the parent that the node is ready")
+}
+
+fn say(what: &impl Serialize) -> anyhow::Result<()> {
+    let mut out = std::io::stdout().lock();
+    serde_json::to_writer(&mut out, what)?;
+    writeln!(out)?;
+    Ok(out.flush()?)
+}
+
+/// Receives commands for the disk on a thread of its own, for as long as there is a parent. When the parent
+/// has ended, the process is killed if it `ends_with_parent`. `obey` returns whether the fault before has not
+/// taken effect yet.
+pub fn hear_disk_commands(
+    ends_with_parent: bool,
+    mut obey: impl FnMut(&str) -> Result<bool, String> + Send + 'static,
+) -> anyhow::Result<()> {
+    let hear = move || {
+        for line in std::io::stdin().lines().map_while(Result::ok) {
+            let command = serde_json::from_str(&line).map_err(|error| error.to_string());
+            let obeyed = command.and_then(|DiskCommand { disk }| obey(&disk));
+            let answer = DiskAnswer {
+                waited: obeyed == Ok(true),
+                refused: obeyed.err(),
+            };
+            if say(&answer).is_err() {
+                break;
+            }
+        }
+        if ends_with_parent {
+            // There is no parent any more that could ask for an orderly end.
+            let _ = kill_process(getpid(), Signal::KILL);
+        }
+    };
+    // The thread is never joined: reading ends with the parent, and the node may end earlier.
+    std::thread::Builder::new()
+        .name("disk commands".to_owned())
+        .spawn(hear)
+        .context("starting a thread")?;
+    Ok(())
+}
+
+/// Waits for the addresses of the peers.
+pub fn hear_peers() -> anyhow::Result<Peers> {
+    let mut line = String::new();
+    std::io::stdin().lock().read_line(&mut line)?;
+    serde_json::from_str(&line).context("the parent's line about the peers")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{
+        io::BufReader,
+        process::{Command, Stdio},
+    };
+
+    /// Runs itself as the child of a shell and ends the shell.
+    #[test]
+    fn without_help_from_linux_a_child_dies_with_its_parent() {
+        const PARENT: &str = "XTASK_TEST_PARENT";
+        if let Ok(parent) = env::var(PARENT) {
+            watch_parent(parent.parse().expect("a process ID")).expect("a thread");
+            crate::output::showln!("\nwatching");
+            std::thread::sleep(Duration::from_secs(60));
+            return crate::output::showln!("survived");
+        }
+        let script = format!("{PARENT}=$$ \"$0\" --nocapture \"$1\" & read line");
+        let mut shell = Command::new("sh")
+            .args(["-c", &script])
+            .arg(env::current_exe().expect("the test program"))
+            .arg("supervised::tests::without_help_from_linux")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("there is a shell");
+        let output = BufReader::new(shell.stdout.take().expect("it is piped"));
+        let mut lines = output.lines().map_while(Result::ok);
+        let watching = lines.find(|line| line.starts_with("watching"));
+        // `wait` closes the shell's input.
+        shell.wait().expect("it exits");
+        assert_eq!(watching.as_deref(), Some("watching"));
+        assert_eq!(lines.next(), None);
+    }
+}

@@ -1,0 +1,256 @@
+//! `consensus-node wal DIR --entry INDEX`: shows one replicated log entry from a node's disk, such as
+//! one that makes the application panic.
+
+use crate::exit_status::{DONE, refusal, refused};
+use consensus_core::{
+    Algorithm, Contract, GroupId, Index, Wire as _,
+    log::{EntryKind, Run},
+    runtime::Runnable,
+    service::replicated_log::asked,
+    storage::{
+        founding::Founding,
+        wal::{RealFileSystem, RecordPlace, places},
+    },
+};
+use consensus_node_core::registry::{Registry, Visitor};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    fs,
+    path::Path,
+};
+
+/// Maximum bytes of a command to show.
+const SHOWN: usize = 4096;
+
+/// Runs `wal --entry`.
+///
+/// # Errors
+/// A refusal if there is no such entry.
+pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> anyhow::Result<u8> {
+    let mut places = places(dir).map_err(super::unread)?;
+    let group = named(dir, &places, group)?;
+    places.retain(|place| place.group == group);
+    let of_group = match group {
+        GroupId(0) => dir.to_owned(),
+        GroupId(number) => dir.join("groups").join(number.to_string()),
+    };
+    let founding = Founding::read(&RealFileSystem, &of_group).map_err(refused)?;
+    let mut search = Search {
+        protocol: founding.and_then(|founding| founding.protocol),
+        records: records(&places).map_err(refused)?,
+        index: Index(index),
+        found: None,
+        is_log: false,
+    };
+    R::each(&mut search);
+    let dir = dir.display();
+    match search.found {
+        Some(text) => {
+            crate::output::show!("{text}");
+            Ok(DONE)
+        }
+        None if !search.is_log => Err(refusal(format!(
+            "{dir} is no replicated log of an algorithm that is known here"
+        ))),
+        None => Err(refusal(format!(
+            "{dir} has no entry {index}: it is in a snapshot already, a later leader has removed it, or it has never \
+             come here"
+        ))),
+    }
+}
+
+/// Selects the group. With several it must be named, because each has its own indexes.
+fn named(dir: &Path, places: &[RecordPlace], named: Option<u32>) -> anyhow::Result<GroupId> {
+    let groups: BTreeSet<_> = places.iter().map(|place| place.group).collect();
+    let dir = dir.display();
+    match (named.map(GroupId), groups.first()) {
+        (None, Some(first)) if groups.len() > 1 => Err(refusal(format!(
+            "{dir} has entries of {} groups: name one, such as --group {}",
+            groups.len(),
+            first.0
+        ))),
+        (None, first) => Ok(first.copied().unwrap_or_default()),
+        (Some(named), _) if groups.contains(&named) => Ok(named),
+        (Some(named), _) => Err(refusal(format!("{dir} has no entry of group {}", named.0))),
+    }
+}
+
+/// The bytes of every record, in order.
+fn records(places: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
+    let mut files = BTreeMap::new();
+    let mut records = Vec::new();
+    for place in places {
+        if !files.contains_key(&place.file) {
+            let whole = bytes::Bytes::from(fs::read(&place.file)?);
+            files.insert(place.file.clone(), whole);
+        }
+        let (from, to) = (place.offset as usize, (place.offset + place.bytes) as usize);
+        records.push(files[&place.file].slice(from..to));
+    }
+    Ok(records)
+}
+
+struct Search {
+    /// `None` for a directory of the first release. The first algorithm that can decode it is used
+    /// then.
+    protocol: Option<String>,
+    records: Vec<bytes::Bytes>,
+    index: Index,
+    found: Option<String>,
+    is_log: bool,
+}
+
+impl Visitor for Search {
+    fn visit<A: Runnable>(&mut self) {
+        let is_named = self.protocol.as_ref().is_none_or(|name| name == A::NAME);
+        if self.is_log || !is_named || A::CONTRACT != Contract::ReplicatedLog {
+            return;
+        }
+        let records = self.records.iter().cloned().map(A::Record::decode);
+        let Ok(records) = records.collect::<Result<Vec<_>, _>>() else {
+            return;
+        };
+        self.is_log = true;
+        if A::NAME == raft::Raft::NAME {
+            let records = self.records.iter().cloned().map(raft::Record::decode);
+            let records: Vec<_> = records.filter_map(Result::ok).collect();
+            let run = in_raft(&records, self.index);
+            self.found = run.and_then(|run| shown(run, self.index));
+            return;
+        }
+        let mut newest_first = records.iter().rev().filter_map(<A as Algorithm>::entries);
+        // Slots are independent, so the newest record for the slot wins.
+        let run = newest_first.find(|run| run.first() <= self.index && run.last() >= self.index);
+        self.found = run.and_then(|run| shown(run, self.index));
+    }
+}
+
+/// Replays a Raft node's records, and returns the run that holds the current entry at `index`.
+fn in_raft(records: &[raft::Record], index: Index) -> Option<&Run> {
+    // Each run with its last index that has not been overwritten.
+    let mut log: Vec<(&Run, Index)> = Vec::new();
+    let mut base = Index::ZERO;
+    let holds = |(run, last): &&(&Run, Index), index| run.first() <= index && *last >= index;
+    for record in records {
+        match record {
+            // An append truncates the log at its first index, even if the old log was longer.
+            raft::Record::Append { run } => {
+                while log
+                    .pop_if(|(before, _)| before.first() >= run.first())
+                    .is_some()
+                {}
+                // A gap before the run must be covered by a snapshot.
+                let before = run.first().previous();
+                if before > log.last().map_or(base, |(_, last)| *last) {
+                    base = before;
+                }
+                if let Some((_, last)) = log.last_mut() {
+                    *last = (*last).min(run.first().previous());
+                }
+                log.push((run, run.last()));
+            }
+            // A leader's snapshot replaces a log that conflicts with it or ends before it.
+            raft::Record::Snapshot { manifest } if manifest.index > base => {
+                base = manifest.index;
+                let last = log.iter().find(|run| holds(run, base));
+                if last.is_none_or(|(run, _)| run.epoch() != manifest.epoch) {
+                    log.clear();
+                }
+            }
+            _ => {}
+        }
+    }
+    let found = log.iter().find(|run| holds(run, index));
+    found.map(|(run, _)| *run)
+}
+
+/// Formats an entry.
+fn shown(run: &Run, index: Index) -> Option<String> {
+    let payload = run.iter().nth((index.0 - run.first().0) as usize)?;
+    let mut text = format!("entry {index}  epoch {}  ", run.epoch());
+    let command = match run.kind() {
+        EntryKind::Command => asked(payload),
+        EntryKind::Noop => return Some(text + "nothing: a leader's first entry\n"),
+        EntryKind::Membership => return Some(text + "membership of the group\n"),
+    };
+    let Some((client, sequence, body)) = command else {
+        return Some(text + "no command that a client can send\n");
+    };
+    let length = body.len();
+    let _ = writeln!(text, "client {client}  call {sequence}  {length} bytes");
+    for (line, bytes) in body[..length.min(SHOWN)].chunks(16).enumerate() {
+        let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let printable = |byte: &u8| match byte {
+            b' '..=b'~' => char::from(*byte),
+            _ => '.',
+        };
+        let letters: String = bytes.iter().map(printable).collect();
+        let _ = writeln!(text, "{:08x}  {:47}  {letters}", line * 16, hex.join(" "));
+    }
+    if length > SHOWN {
+        let _ = writeln!(text, "… and {} bytes more", length - SHOWN);
+    }
+    Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use consensus_core::{
+        Epoch,
+        contract::replicated_log::{Manifest, Membership, SnapshotId},
+        log::{Commands, Place},
+    };
+
+    fn run(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Run {
+        let mut commands = Commands::default();
+        let first = Index(*indexes.start());
+        indexes.for_each(|_| commands.push(b"x"));
+        commands.place(Place {
+            first,
+            epoch: Epoch::of_term(term),
+            previous: Epoch::of_term(1),
+            kind: EntryKind::Command,
+        })
+    }
+
+    fn snapshot(term: u64, index: u64) -> raft::Record {
+        let manifest = Manifest {
+            id: SnapshotId(1),
+            index: Index(index),
+            epoch: Epoch::of_term(term),
+            members: Membership::default(),
+            coming: Vec::new(),
+            size: 0,
+        };
+        raft::Record::Snapshot {
+            manifest: Box::new(manifest),
+        }
+    }
+
+    /// A partitioned leader has written entries 5 to 7. A later leader then sends a different entry
+    /// 5, or a snapshot.
+    #[test]
+    fn an_entry_that_a_later_leader_has_removed_is_not_shown() {
+        let append = |term, indexes| raft::Record::Append {
+            run: run(term, indexes),
+        };
+        let valid = |newer: &raft::Record, index| {
+            let records = [append(1, 1..=4), append(2, 5..=7), newer.clone()];
+            in_raft(&records, Index(index)).map(Run::epoch)
+        };
+        let other = append(3, 5..=5);
+        assert_eq!(valid(&other, 7), None);
+        assert_eq!(valid(&other, 5), Some(Epoch::of_term(3)));
+        assert_eq!(valid(&other, 4), Some(Epoch::of_term(1)));
+        for replaces in [snapshot(3, 100), snapshot(3, 6)] {
+            assert_eq!(valid(&replaces, 6), None);
+        }
+        // The snapshot record was rewritten after the entries before 101 were deleted.
+        let records = [append(1, 101..=110), snapshot(1, 100)];
+        assert!(in_raft(&records, Index(105)).is_some());
+        // The node's own snapshot covers entries that are still on its disk.
+        assert_eq!(valid(&snapshot(2, 6), 6), Some(Epoch::of_term(2)));
+    }
+}

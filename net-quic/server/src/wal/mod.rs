@@ -1,0 +1,105 @@
+//! `consensus-node wal`: shows and verifies a node's log without changing it.
+
+mod entry;
+
+use crate::{
+    exit_status::{DONE, FAILED, one_line, refusal, refused},
+    flags::WalFlags,
+};
+use consensus_core::storage::wal::{Inspection, OpenError, SegmentReport, inspect};
+use consensus_node_core::registry::Registry;
+use std::fmt::Write as _;
+
+/// Runs `wal`.
+pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
+    if let Some(index) = flags.entry {
+        return entry::run::<R>(&flags.directory, flags.group, index);
+    }
+    let found = inspect(&flags.directory).map_err(unread)?;
+    crate::output::show!("{}", shown(&found));
+    Ok(match found.problem {
+        None => DONE,
+        Some(problem) => {
+            // A log that is in use, or that only a newer release can read, is not corrupt.
+            let status = match problem {
+                OpenError::Locked { .. } => DONE,
+                _ => FAILED,
+            };
+            crate::output::eshowln!("problem: {}", one_line(&problem.into()));
+            status
+        }
+    })
+}
+
+/// The error for a directory that an operator named and that holds no log. The log's own error
+/// advises formatting it, which is wrong after a typo.
+pub(crate) fn unread(error: OpenError) -> anyhow::Error {
+    match error {
+        OpenError::NotFormatted { dir } if !dir.exists() => {
+            refusal(format!("there is no folder {}", dir.display()))
+        }
+        OpenError::NotFormatted { dir } => refusal(format!("{} holds no log", dir.display())),
+        error => refused(error),
+    }
+}
+
+/// Formats the contents of a log.
+fn shown(found: &Inspection) -> String {
+    let mut text = format!(
+        "{}\ncluster {}  node {}  disk {}  run {}\n",
+        found.dir.display(),
+        found.cluster,
+        found.node,
+        found.disk,
+        found.boot
+    );
+    for segment in &found.segments {
+        text.push_str(&segment_shown(segment));
+    }
+    if let Some(torn) = &found.torn {
+        let _ = writeln!(
+            text,
+            "torn tail: {torn:?}; nothing in it was acknowledged, opening the log cuts it"
+        );
+    }
+    if found.problem.is_none() {
+        text.push_str("whole: every segment and every record verifies\n");
+    }
+    text
+}
+
+fn segment_shown(segment: &SegmentReport) -> String {
+    let name = segment.file.file_name().unwrap_or_default();
+    let mut text = format!(
+        "{}  run {}  {} of {} bytes  {} groups, {} seals  {}\n",
+        name.display(),
+        segment.boot,
+        segment.used,
+        segment.bytes,
+        segment.groups,
+        segment.seals,
+        if segment.sealed {
+            "sealed"
+        } else {
+            "not sealed"
+        }
+    );
+    for (group, range) in &segment.records {
+        let _ = writeln!(
+            text,
+            "  group {group}: records {} to {}, {} bytes",
+            range.first, range.last, range.bytes
+        );
+    }
+    for (group, before) in &segment.released {
+        let _ = writeln!(
+            text,
+            "  group {group}: records before {before} are not needed"
+        );
+    }
+    if let Some(flaw) = &segment.flaw {
+        let what = if flaw.sealed { "DAMAGE" } else { "torn" };
+        let _ = writeln!(text, "  {what} from byte {}: {}", flaw.offset, flaw.what);
+    }
+    text
+}

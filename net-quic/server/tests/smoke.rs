@@ -1,0 +1,97 @@
+//! The program `consensus-node` itself. `xtask/tests/operate` tests the commands in depth, with
+//! either program.
+#![allow(clippy::unwrap_used)]
+
+use net_quic::processes::free_addresses;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs,
+    path::Path,
+    process::{Child, Command, Output},
+    thread,
+    time::{Duration, Instant},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn command(dir: &Path, line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_consensus-node"));
+    command.args(line.split(' ')).current_dir(dir);
+    command
+}
+
+fn run(dir: &Path, line: &str) -> Output {
+    command(dir, line).output().unwrap()
+}
+
+/// Repeats a command until it succeeds, because an election can interrupt it. Returns its output.
+fn eventually(dir: &Path, line: &str) -> String {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let output = run(dir, line);
+        if output.status.success() {
+            return String::from_utf8(output.stdout).unwrap();
+        }
+        assert!(Instant::now() < deadline, "{line}: {output:?}");
+        thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Runs `init` or its alias for `nodes` nodes, and returns its output.
+fn init(dir: &Path, words: &str, nodes: usize) -> String {
+    let addresses = free_addresses(nodes);
+    let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    let output = run(dir, &format!("{words} --at {}", addresses.join(",")));
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+struct Node(Child);
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn the_printed_commands_start_a_cluster_that_survives_a_killed_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let printed = init(dir, "init cluster", 3);
+    let lines = printed.lines();
+    let lines = lines.filter_map(|line| line.strip_prefix("  consensus-node "));
+    let start = |line| Node(command(dir, line).spawn().unwrap());
+    let mut nodes: Vec<_> = lines.map(start).collect();
+    assert_eq!(nodes.len(), 3, "{printed}");
+
+    eventually(dir, "kv greeting hello --config cluster/node-1.toml");
+    drop(nodes.remove(0));
+    let value = eventually(dir, "kv greeting --config cluster/node-1.toml");
+    assert_eq!(value, "hello\n");
+
+    kill_process(Pid::from_child(&nodes[0].0), Signal::TERM).unwrap();
+    assert_eq!(nodes[0].0.wait().unwrap().code(), Some(0));
+    let log = eventually(dir, "wal cluster/data-2");
+    assert!(log.contains("every record verifies"), "{log}");
+}
+
+#[test]
+fn benchmarks_are_not_part_of_the_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    init(dir, "found cluster", 1);
+    let file = dir.join("cluster/node-1.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("\"raft\"", "\"echo\"")).unwrap();
+    for (line, expected) in [
+        ("node --config cluster/node-1.toml", "`echo` is none of"),
+        ("cluster", "unrecognized subcommand"),
+    ] {
+        let output = run(dir, line);
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{error}");
+        assert!(error.contains(expected), "{error}");
+    }
+}

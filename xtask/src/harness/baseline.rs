@@ -1,0 +1,49 @@
+//! A baseline as a node process: the same socket and certificates as for an algorithm, with less behind them.
+
+use crate::{
+    exit_status::{DONE, refused},
+    interrupt::terminated,
+    node::{config::Config, meet},
+    supervised,
+};
+use bench::baseline::{self, Baseline};
+use consensus_core::{Boot, DiskId, NodeId};
+use net_quic::{Endpoint, EndpointConfig, Identity, Limits};
+use std::collections::BTreeMap;
+
+/// Runs it until SIGTERM.
+///
+/// # Errors
+/// A refusal when it cannot start.
+pub(crate) fn run(which: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
+    let runtime = config.runtime()?;
+    runtime.block_on(serve(which, config, identity))
+}
+
+async fn serve(which: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
+    let terminated = terminated()?;
+    let floor = baseline::gateway(which, &config.data).map_err(refused)?;
+    let endpoint = Endpoint::bind(EndpointConfig {
+        node: NodeId(config.node),
+        boot: Boot(1),
+        disk: DiskId(rand::random()),
+        cluster: identity.name().cluster,
+        address: config.listen,
+        identity,
+        members: BTreeMap::new(),
+        limits: Limits::default(),
+        link: None,
+    })
+    .map_err(refused)?;
+    baseline::serve(&endpoint, floor);
+    if config.supervisor.is_some() {
+        // It has no peers, but reports its address like any other node.
+        meet(config, endpoint.local_address()?).await?;
+    }
+    if config.supervisor.is_some_and(|parent| parent.is_far()) {
+        supervised::hear_disk_commands(true, |_| Err("a baseline breaks no disk".to_owned()))?;
+    }
+    terminated.await;
+    endpoint.close().await;
+    Ok(DONE)
+}

@@ -1,0 +1,51 @@
+//! Additions to the `node` command for the nodes that `cluster` measures: baselines, protocol
+//! options and disk faults.
+
+mod baseline;
+mod disk;
+
+use crate::{
+    exit_status::refusal,
+    node::config::Config,
+    program::{FaultyDisk, Harness},
+    variant::{self, Options},
+};
+use bench::baseline::Baseline;
+use disk::BreakableFiles;
+use net_quic::Identity;
+use std::{any::Any, sync::Arc};
+
+/// The harness of `cargo xtask`.
+pub(crate) struct Benchmarks;
+
+impl Harness for Benchmarks {
+    fn is_baseline(&self, algorithm: &str) -> bool {
+        Baseline::named(algorithm).is_some()
+    }
+
+    fn run_baseline(&self, config: &Config, identity: Identity) -> anyhow::Result<u8> {
+        match Baseline::named(&config.algorithm) {
+            Some(which) => baseline::run(which, config, identity),
+            None => Err(refusal(format!("`{}` is not a baseline", config.algorithm))),
+        }
+    }
+
+    fn apply_options(
+        &self,
+        algorithm: &str,
+        options: &Options,
+        to: &mut dyn Any,
+    ) -> Result<(), String> {
+        variant::apply_named(algorithm, options, to)
+    }
+
+    fn faulty_disk(&self) -> Arc<dyn FaultyDisk> {
+        Arc::new(BreakableFiles::default())
+    }
+}
+
+impl FaultyDisk for BreakableFiles {
+    fn inject(&self, command: &str) -> Result<bool, String> {
+        self.command(command)
+    }
+}
