@@ -39,9 +39,9 @@
 //!
 //! # use consensus_core::{Index, StateMachine as _};
 //! # fn main() -> Result<(), typed::TypedError> {
-//! // What a node is started with:
+//! // Start each node with this state machine.
 //! let mut replica = Typed(Accounts::default());
-//! // What a client sends, and what it makes of the answer:
+//! // `net_quic::TypedClient` does this encoding and decoding for you.
 //! let body = typed::command::<Accounts>(&Command::Deposit { to: "ann".into(), amount: 5 })?;
 //! # let answer = replica.apply(Index(1), &body);
 //! assert_eq!(typed::reply::<Accounts>(&answer)?, 5);
@@ -83,7 +83,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::io::{self, Read};
 
 /// A replicated application defined by Rust types. Like every [`StateMachine`], it must be
-/// deterministic.
+/// deterministic. To get the log index of each command, implement [`IndexedApplication`] instead.
 pub trait Application {
     /// A request that changes the state.
     type Command: Serialize + DeserializeOwned;
@@ -99,9 +99,67 @@ pub trait Application {
     fn read(&self, query: Self::Query) -> Self::Reply;
 }
 
-/// Adapts an [`Application`] to [`StateMachine`]. A snapshot clones the state, encodes the clone in
-/// the background and decodes the bytes as a check, so it temporarily needs three times the memory
-/// of the state. Implement [`StateMachine`] directly if the state is too large for that.
+/// An [`Application`] that is also given log indexes, for use as revisions, IDs or fencing tokens.
+/// Implement one of the two traits: every `Application` implements this one.
+///
+/// ```
+/// use consensus_core::{Index, typed::IndexedApplication};
+///
+/// /// A value and the revision that wrote it.
+/// struct Register(String, u64);
+///
+/// impl IndexedApplication for Register {
+///     type Command = String;
+///     type Query = ();
+///     type Reply = u64;
+///
+///     fn apply_at(&mut self, index: Index, value: String) -> u64 {
+///         *self = Self(value, index.0);
+///         self.1
+///     }
+///
+///     fn read_at(&self, _: Index, (): ()) -> u64 {
+///         self.1
+///     }
+/// }
+/// ```
+#[diagnostic::on_unimplemented(
+    note = "implement `typed::Application`, or `typed::IndexedApplication` if you need log indexes"
+)]
+pub trait IndexedApplication {
+    /// A request that changes the state.
+    type Command: Serialize + DeserializeOwned;
+    /// A request that reads the state and is not written to the log.
+    type Query: Serialize + DeserializeOwned;
+    /// The reply to a command or a query.
+    type Reply: Serialize + DeserializeOwned;
+
+    /// Applies the command at `index`, which is the same on every node. Indexes increase, but have
+    /// gaps, and are reused after a restore from a backup.
+    fn apply_at(&mut self, index: Index, command: Self::Command) -> Self::Reply;
+
+    /// Serves a query on one node, whose state includes all entries up to `applied`. Linearizable.
+    fn read_at(&self, applied: Index, query: Self::Query) -> Self::Reply;
+}
+
+impl<T: Application> IndexedApplication for T {
+    type Command = T::Command;
+    type Query = T::Query;
+    type Reply = T::Reply;
+
+    fn apply_at(&mut self, _: Index, command: T::Command) -> T::Reply {
+        self.apply(command)
+    }
+
+    fn read_at(&self, _: Index, query: T::Query) -> T::Reply {
+        self.read(query)
+    }
+}
+
+/// Adapts an [`Application`] or an [`IndexedApplication`] to [`StateMachine`]. A snapshot clones
+/// the state, encodes the clone in the background and decodes the bytes as a check, so it
+/// temporarily needs three times the memory of the state. Implement [`StateMachine`] directly if
+/// the state is too large for that.
 #[derive(Clone, Debug, Default)]
 pub struct Typed<T>(pub T);
 
@@ -110,20 +168,20 @@ pub struct Typed<T>(pub T);
 #[non_exhaustive]
 pub enum TypedError {
     /// The value's `Serialize` implementation failed.
-    #[error("it cannot be written: {0}")]
+    #[error("the value cannot be encoded: {0}")]
     Write(String),
     /// The bytes do not decode as the expected type, perhaps because another version of the program
     /// wrote them. If [`reply`] returns this error, the command was applied, and resending it would
     /// apply it twice.
-    #[error("it cannot be read: {0}")]
+    #[error("the value cannot be decoded: {0}")]
     Read(String),
     /// The responding replica could not decode the request and did not change its state. Neither
     /// did the other replicas, if they run the same version.
-    #[error("the replicas cannot read it: {0}")]
+    #[error("the replicas cannot decode the request: {0}")]
     Refused(String),
     /// The replicas executed the request but could not serialize the reply. Resending a command
     /// would apply it twice.
-    #[error("it was carried out, but the replicas cannot write the reply: {0}")]
+    #[error("the request was executed, but the replicas cannot encode the reply: {0}")]
     ReplyLost(String),
 }
 
@@ -150,7 +208,7 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
 ///
 /// # Errors
 /// [`TypedError::Write`].
-pub fn command<T: Application>(command: &T::Command) -> Result<Bytes, TypedError> {
+pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, TypedError> {
     write(COMMAND, command).map(Bytes::from)
 }
 
@@ -158,7 +216,7 @@ pub fn command<T: Application>(command: &T::Command) -> Result<Bytes, TypedError
 ///
 /// # Errors
 /// [`TypedError::Write`].
-pub fn query<T: Application>(query: &T::Query) -> Result<Bytes, TypedError> {
+pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedError> {
     write(QUERY, query).map(Bytes::from)
 }
 
@@ -166,18 +224,18 @@ pub fn query<T: Application>(query: &T::Query) -> Result<Bytes, TypedError> {
 ///
 /// # Errors
 /// [`TypedError::Refused`], [`TypedError::ReplyLost`], [`TypedError::Read`].
-pub fn reply<T: Application>(answer: &[u8]) -> Result<T::Reply, TypedError> {
+pub fn reply<T: IndexedApplication>(answer: &[u8]) -> Result<T::Reply, TypedError> {
     let text = |why| String::from_utf8_lossy(why).into_owned();
     match answer.split_first() {
         Some((&REPLY, reply)) => match read(reply) {
             Err(TypedError::Read(why)) => Err(TypedError::Read(format!(
-                "{why}; a command that has this reply was carried out, and would take effect twice if it were sent again"
+                "{why}; if this is the reply to a command, the command was applied: do not resend it"
             ))),
             reply => reply,
         },
         Some((&REFUSED, why)) => Err(TypedError::Refused(text(why))),
         Some((&REPLY_LOST, why)) => Err(TypedError::ReplyLost(text(why))),
-        _ => Err(TypedError::Read("it is no answer of this service".into())),
+        _ => Err(TypedError::Read("not a response of a typed service".into())),
     }
 }
 
@@ -191,20 +249,20 @@ fn answer(reply: Result<impl Serialize, TypedError>) -> Vec<u8> {
 
 impl<T> StateMachine for Typed<T>
 where
-    T: Application + Serialize + DeserializeOwned + Clone + Send + 'static,
+    T: IndexedApplication + Serialize + DeserializeOwned + Clone + Send + 'static,
 {
-    fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
+    fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let command = command.strip_prefix(&[COMMAND]).unwrap_or_default();
-        answer(read(command).map(|command| self.0.apply(command))).into()
+        answer(read(command).map(|command| self.0.apply_at(index, command))).into()
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
         body.first() == Some(&QUERY)
     }
 
-    fn read(&self, _: Index, query: &[u8]) -> Bytes {
+    fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         let query = query.strip_prefix(&[QUERY]).unwrap_or_default();
-        answer(read(query).map(|query| self.0.read(query))).into()
+        answer(read(query).map(|query| self.0.read_at(applied, query))).into()
     }
 
     type Snapshot = Frozen<T>;
@@ -339,6 +397,21 @@ mod tests {
         assert_eq!(restored.0, replica.0);
     }
 
+    /// Generic code that was written for release 0.1.1 knows only `Application`.
+    #[test]
+    fn an_application_bound_is_enough_to_encode_apply_and_decode() {
+        fn apply<T>(state: T, request: &T::Command) -> T::Reply
+        where
+            T: Application + Serialize + DeserializeOwned + Clone + Send + 'static,
+        {
+            let response = Typed(state).apply(Index(1), &command::<T>(request).unwrap());
+            reply::<T>(&response).unwrap()
+        }
+        let mut store = Store::default();
+        store.apply((1, "a".into(), vec![1]));
+        assert_eq!(apply(store, &(1, "a".into(), vec![2])), Some(vec![1]));
+    }
+
     #[test]
     fn what_cannot_be_read_changes_nothing_and_is_refused_in_words() {
         let mut replica = Typed(Store::default());
@@ -424,7 +497,7 @@ mod tests {
         assert_eq!(replica.0.0.words.len(), 1);
         let why = reply::<Store>(&answer).unwrap_err();
         assert!(matches!(why, TypedError::Read(_)), "{why}");
-        assert!(why.to_string().contains("was carried out"), "{why}");
+        assert!(why.to_string().contains("was applied"), "{why}");
     }
 
     /// If such a snapshot were stored, it would replace the log and no node could restart.
