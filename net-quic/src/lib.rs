@@ -1,25 +1,36 @@
-//! The QUIC transport: mutual TLS, identities, peers, clients, emulated links.
+//! Real nodes and their clients: QUIC with mutual TLS, certificates, and a log on disk.
 //!
-//! It depends on `consensus-core` alone, and sees protocols only as bytes. One [`Endpoint`] a node
-//! serves peers and clients on one port:
+//! # Usage
 //!
-//! - peers: one connection a pair, dialled by the lower id (by the higher when the lower does not
-//!   come); one stream a direction and class, so
-//!   that bulk never blocks a heartbeat. [`Endpoint::peers`] gives a
-//!   [`Transport`](consensus_core::runtime::Transport) for one group.
-//! - clients: one connection a [`Client`] and node, with many calls under way. A client that reaches one node
-//!   learns the leader and the members' addresses from it.
+//! **Start with [`ClusterDir`].** It creates a cluster, starts nodes with safe defaults, and makes
+//! clients. `docs/tutorial.md` has a complete program.
 //!
-//! The certificate says who a peer or client is ([`Name`]). It is issued by the cluster's own authority
-//! ([`ClusterCa`]); what the first frame claims must agree with it. Whether a node is a *member* is
-//! decided by the protocol, never by the transport.
+//! | to | use |
+//! |---|---|
+//! | start a node | [`ClusterDir::start`], which returns a [`node::ReplicaNode`] |
+//! | call the service | [`ClusterDir::client`], then [`Client::session_pool`], or `Client::typed` (feature `typed`) |
+//! | work only on the leader | [`node::ReplicaNode::while_leading`] |
+//! | add or remove a member | [`ClusterDir::join`], [`ClusterDir::operator`] |
+//! | back up and restore | [`backup`], [`recovery`] |
+//! | run many groups | [`ClusterDir::start_host`] |
+//! | commit across databases | [`ClusterDir::start_participant`], [`Client::transactions`] |
+//! | print an error with its causes | [`explain`] |
+//! | test a service | `testing::TestCluster` (feature `processes`) |
 //!
-//! The address of a node is a [`HostAddress`]: an IP address, or a host name that is resolved for each new
-//! connection. Addresses from the operator and from the group's log are both tried.
+//! # Lower layers
 //!
-//! Reading order of the source: `pki` (certificates and TLS), `transport` (a node's endpoint),
-//! `client`, then [`node`], which puts them together. [`backup`] and [`recovery`] save and restore
-//! clusters.
+//! Most programs need none of the other items.
+//!
+//! - [`node`] starts nodes whose directories and certificates you manage yourself.
+//! - [`ClusterCa`], [`Identity`] and [`Name`] are the certificates. A certificate identifies a peer or
+//!   client, and the first frame must agree with it. The protocol decides who is a *member*.
+//! - An [`Endpoint`] serves a node's peers and clients on one port, and sees protocols only as bytes.
+//!   Two peers share one connection, dialled by the lower ID, or by the higher if the lower does not
+//!   dial. Each direction and message class has its own stream, so bulk data never blocks a heartbeat.
+//! - A [`HostAddress`] is an IP address, or a host name that is resolved for each new connection.
+//!   Addresses from the operator and from the group's log are both tried.
+//!
+//! Read the source in this order: `pki`, `transport`, `client`, `node`.
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -46,6 +57,8 @@ pub use client::Client;
 pub use client::session::{Session, SessionError, SessionOptions};
 pub use client::session_pool::{PooledSession, SessionPool};
 pub use client::transactions::{TransactionError, Transactions};
+#[cfg(feature = "typed")]
+pub use client::typed::{TypedCallError, TypedClient, TypedSession};
 pub use cluster_dir::ClusterDir;
 pub use error::{CallError, LinkError, NameError, NetError, explain};
 pub use pki::ca::{ClusterCa, VALIDITY};

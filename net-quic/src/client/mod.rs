@@ -8,6 +8,8 @@ pub(crate) mod session;
 pub(crate) mod session_pool;
 mod setup;
 pub(crate) mod transactions;
+#[cfg(feature = "typed")]
+pub(crate) mod typed;
 
 use crate::client::connection::ClientConnection;
 use crate::client::connector::Connector;

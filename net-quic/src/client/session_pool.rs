@@ -103,6 +103,12 @@ impl SessionPool {
         self.session_until(until).await
     }
 
+    /// Sends a query with the pool's options. A query needs no session.
+    #[cfg(feature = "typed")]
+    pub(super) async fn read(&self, query: Bytes) -> Result<Bytes, SessionError> {
+        self.client.read_with(query, self.options).await
+    }
+
     async fn session_until(&self, until: Instant) -> Result<PooledSession, SessionError> {
         let idle = self.idle().pop();
         let session = match idle {

@@ -1,5 +1,9 @@
 //! A whole node: a log on disk, the tokio runtime and this transport around one algorithm.
 //!
+//! **Prefer [`ClusterDir::start`](crate::ClusterDir::start)**, which has safe defaults. The start
+//! functions here are for programs that manage directories and certificates themselves. With
+//! [`Settings::new`] alone, a node keeps nothing on disk and reloads no certificate.
+//!
 //! ```no_run
 //! # async fn run<A: consensus_core::runtime::Runnable>(
 //! #     identity: net_quic::Identity,
@@ -36,6 +40,7 @@ mod founding;
 mod full_disk;
 mod host;
 mod inspect;
+mod leader_task;
 mod leaderless;
 mod membership;
 #[cfg(feature = "monitor")]
@@ -137,7 +142,8 @@ impl<A: Runnable> fmt::Debug for RunningNode<A> {
     }
 }
 
-/// Opens the disk, binds the socket and starts the node.
+/// Opens the disk, binds the socket and starts a node with the protocol's built-in service. To run
+/// your own application, use [`ClusterDir::start`](crate::ClusterDir::start).
 ///
 /// When the future is dropped, for example by a time limit, reading the log goes on, and its folder stays locked until that is
 /// through.
@@ -155,7 +161,8 @@ pub async fn start<A: Runnable>(settings: Settings<A>) -> Result<RunningNode<A>,
 }
 
 /// As [`start`], with another service than that of the test harnesses: `service` makes it from the
-/// protocol's options, the members, the node and its incarnation.
+/// protocol's options, the members, the node and its incarnation. For a state machine, prefer
+/// [`ClusterDir::start`](crate::ClusterDir::start).
 ///
 /// # Errors
 /// As [`start`].

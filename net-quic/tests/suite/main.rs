@@ -26,4 +26,5 @@ mod restart;
 mod rotation;
 mod session_limit;
 mod sessions;
+mod typed;
 mod verification;

@@ -9,6 +9,7 @@ mod full_disk;
 pub(crate) mod hosts;
 mod isolation;
 mod latency;
+mod leader_task;
 mod monitoring;
 mod newcomers;
 mod quiet;

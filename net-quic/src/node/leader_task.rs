@@ -1,0 +1,180 @@
+//! Runs a task of the application while this node leads its group.
+
+use super::{LogProtocol, ReplicaNode};
+use consensus_core::{Epoch, NodeId};
+use std::future::pending;
+use tokio::{sync::watch, task::unconstrained};
+
+impl<A: LogProtocol> ReplicaNode<A> {
+    /// Runs `task` while this node leads its group, and cancels it afterwards by dropping its
+    /// future. Works the same for a replica of a [`Host`](super::Host).
+    ///
+    /// `task` is called at most once per epoch in which this node leads, after the node has applied
+    /// everything that earlier leaders committed. If the node loses leadership and regains it,
+    /// however briefly, the old future is dropped before `task` is called with the new epoch. A
+    /// task that completes is not called again in the same epoch.
+    ///
+    /// The returned future runs the task, so await or spawn it. It does not borrow the node, and
+    /// completes when the node stops.
+    ///
+    /// **This is not a fence: two nodes may run their tasks at the same time.** A leader that is
+    /// partitioned or paused learns late that it has been replaced. Cancellation takes effect only
+    /// at an `.await`, and does not stop spawned tasks or requests in flight. To exclude a former
+    /// leader, send the epoch with each request, and make the receiver reject an epoch below the
+    /// highest that it has seen. That includes this group, because clients forward commands to the
+    /// new leader. Epochs are reused after a restore from a backup.
+    ///
+    /// ```no_run
+    /// # use consensus_core::{Epoch, runtime::NodeError};
+    /// # async fn send_invoices(_: Epoch) {}
+    /// # async fn run(mut node: net_quic::node::ReplicaNode<raft::Raft>) -> Result<(), NodeError> {
+    /// let leading = node.while_leading(|epoch| async move {
+    ///     loop {
+    ///         send_invoices(epoch).await;
+    ///         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    ///     }
+    /// });
+    /// let (exited, ()) = tokio::join!(node.wait(), leading);
+    /// # exited
+    /// # }
+    /// ```
+    pub fn while_leading<T, F>(&self, task: T) -> impl Future<Output = ()> + use<A, T, F>
+    where
+        T: FnMut(Epoch) -> F,
+        F: Future<Output = ()>,
+    {
+        // Follow the protocol's view of the leader. The service's view (`leaderships`) is queued
+        // behind commands, so a slow application would delay the cancellation.
+        let leader = self.node.running.watch().led();
+        let (node, replica) = (self.id(), self.watch.clone());
+        let is_ready = move || {
+            let replica = replica.clone();
+            async move {
+                let ready = replica.wait_until_ready().await;
+                ready.is_some_and(|ready| ready.leadership.leader == Some(node))
+            }
+        };
+        supervise(node, leader, is_ready, task)
+    }
+}
+
+/// Runs `task` in each epoch that `leader` assigns to `node`, once `is_ready` returns true. Returns
+/// when `leader` is closed.
+async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
+    node: NodeId,
+    mut leader: watch::Receiver<(Epoch, Option<NodeId>)>,
+    mut is_ready: impl FnMut() -> R,
+    mut task: impl FnMut(Epoch) -> F,
+) {
+    loop {
+        let current = *leader.borrow_and_update();
+        // The channel keeps only its newest value, so a short loss of leadership may be missed.
+        // Comparing epochs detects it, because every election has a new epoch.
+        let changed = async { leader.wait_for(|now| *now != current).await.is_ok() };
+        let work = async {
+            if current.1 == Some(node) && is_ready().await {
+                task(current.0).await;
+            }
+            pending::<()>().await;
+        };
+        // Never poll the task once a change is known. Without `unconstrained`, tokio's cooperative
+        // budget could hide the change for one poll.
+        tokio::select! {
+            biased;
+            is_running = unconstrained(changed) => if !is_running { return },
+            () = work => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt as _;
+    use std::{
+        cell::{Cell, RefCell},
+        future::{poll_fn, ready},
+        pin::pin,
+        task::Poll,
+    };
+
+    const NODE: NodeId = NodeId(1);
+
+    fn led(term: u64, leader: Option<u16>) -> (Epoch, Option<NodeId>) {
+        (Epoch::of_term(term), leader.map(NodeId))
+    }
+
+    /// A task that never completes, and logs each poll and its cancellation.
+    struct Probe<'a>(u64, &'a RefCell<Vec<String>>);
+
+    impl Probe<'_> {
+        async fn run(self) {
+            poll_fn(|_| {
+                self.1.borrow_mut().push(format!("poll {}", self.0));
+                Poll::Pending
+            })
+            .await
+        }
+    }
+
+    impl Drop for Probe<'_> {
+        fn drop(&mut self) {
+            self.1.borrow_mut().push(format!("cancel {}", self.0));
+        }
+    }
+
+    #[test]
+    fn the_task_follows_leadership_even_if_a_loss_is_never_observed() {
+        let (sender, leader) = watch::channel(led(1, Some(2)));
+        let log = RefCell::default();
+        let task = |epoch: Epoch| Probe(epoch.round(), &log).run();
+        let mut supervisor = pin!(supervise(NODE, leader, || ready(true), task));
+        let mut after = |changes: &[_]| {
+            for change in changes {
+                sender.send_replace(*change);
+            }
+            assert_eq!(supervisor.as_mut().now_or_never(), None);
+            log.take().join(", ")
+        };
+        assert_eq!(after(&[]), "");
+        assert_eq!(after(&[led(2, Some(1))]), "poll 2");
+        assert_eq!(after(&[led(2, Some(1))]), "poll 2");
+        let lost_and_regained = [led(3, Some(2)), led(4, Some(1))];
+        assert_eq!(after(&lost_and_regained), "cancel 2, poll 4");
+        assert_eq!(after(&[led(4, None)]), "cancel 4");
+        assert_eq!(after(&[led(5, Some(1)), led(6, Some(3))]), "");
+        assert_eq!(after(&[led(7, Some(1))]), "poll 7");
+
+        // The node stops right after it has won another election.
+        sender.send_replace(led(8, Some(1)));
+        drop(sender);
+        assert_eq!(supervisor.now_or_never(), Some(()));
+        assert_eq!(log.take(), ["cancel 7"]);
+    }
+
+    #[test]
+    fn the_task_waits_for_the_state_and_runs_once_per_epoch() {
+        let (sender, leader) = watch::channel(led(1, Some(1)));
+        let (is_ready, runs) = (Cell::new(false), Cell::new(0));
+        let caught_up = || {
+            poll_fn(|_| match is_ready.get() {
+                true => Poll::Ready(true),
+                false => Poll::Pending,
+            })
+        };
+        let task = |_| {
+            runs.set(runs.get() + 1);
+            ready(())
+        };
+        let mut supervisor = pin!(supervise(NODE, leader, caught_up, task));
+        let mut poll = || {
+            assert_eq!(supervisor.as_mut().now_or_never(), None);
+            runs.get()
+        };
+        assert_eq!(poll(), 0);
+        is_ready.set(true);
+        assert_eq!([poll(), poll()], [1, 1]);
+        sender.send_replace(led(2, Some(1)));
+        assert_eq!(poll(), 2);
+    }
+}

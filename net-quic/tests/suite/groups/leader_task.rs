@@ -1,0 +1,110 @@
+//! Tasks that run while a replica leads its group.
+
+use super::hosts::{Hosts, Sum};
+use crate::cluster::{PATIENCE, until};
+use consensus_core::{Epoch, GroupId, NodeId, runtime::Management as _};
+use multipaxos::MultiPaxos;
+use net_quic::{
+    Role,
+    node::{LogProtocol, ReplicaNode},
+    testing::TestCluster,
+};
+use std::{
+    collections::BTreeSet,
+    future::pending,
+    sync::{Arc, Mutex},
+};
+use tokio::{task::JoinHandle, time::timeout};
+
+/// The tasks of one group that are running, by node and epoch.
+#[derive(Clone, Default)]
+struct Tasks(Arc<Mutex<BTreeSet<(NodeId, Epoch)>>>);
+
+/// Removes its task from `Tasks` when it is cancelled.
+struct Registration(Tasks, (NodeId, Epoch));
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.0.0.lock().unwrap().remove(&self.1);
+    }
+}
+
+impl Tasks {
+    fn spawn<A: LogProtocol>(&self, replica: &ReplicaNode<A>) -> JoinHandle<()> {
+        let (tasks, node) = (self.clone(), replica.id());
+        tokio::spawn(replica.while_leading(move |epoch| {
+            tasks.0.lock().unwrap().insert((node, epoch));
+            let registration = Registration(tasks.clone(), (node, epoch));
+            async move {
+                let _registration = registration;
+                pending().await
+            }
+        }))
+    }
+
+    /// Waits until exactly one task runs, in an epoch later than `after` that its node leads.
+    async fn only<'a, A: LogProtocol>(
+        &self,
+        after: Epoch,
+        replica: impl Fn(NodeId) -> &'a ReplicaNode<A>,
+    ) -> (NodeId, Epoch) {
+        let found = Mutex::new(None);
+        until("exactly one task runs, at the leader", || {
+            let running: Vec<_> = self.0.lock().unwrap().iter().copied().collect();
+            let [(node, epoch)] = running[..] else {
+                return false;
+            };
+            *found.lock().unwrap() = Some((node, epoch));
+            let known = replica(node).progress().leadership;
+            epoch > after && (known.leader, known.epoch) == (Some(node), epoch)
+        })
+        .await;
+        found.into_inner().unwrap().unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() {
+    let mut hosts = Hosts::start("leader-task").await;
+    hosts.start_groups([1, 2]).await;
+    let tasks = [Tasks::default(), Tasks::default()];
+    let mut supervisors = Vec::new();
+    for ((_, group), replica) in &hosts.replicas {
+        supervisors.push((*group, tasks[*group as usize - 1].spawn(replica)));
+    }
+    let first_group = |node: NodeId| &hosts.replicas[&(node.0, 1)];
+    let (leader, epoch) = tasks[0].only(Epoch::ZERO, first_group).await;
+
+    let operator = hosts.client(Role::Operator).group(GroupId(1));
+    let target = Some(NodeId(leader.0 % 3 + 1));
+    // On a loaded machine a transfer can time out. Any later epoch will do.
+    let transfer = async {
+        while operator
+            .transfer_leadership(target, PATIENCE)
+            .await
+            .is_err()
+        {}
+    };
+    timeout(PATIENCE, transfer).await.unwrap();
+    tasks[0].only(epoch, first_group).await;
+
+    hosts.replicas.retain(|(_, group), _| *group != 1);
+    for (_, supervisor) in supervisors.into_iter().filter(|(group, _)| *group == 1) {
+        timeout(PATIENCE, supervisor).await.unwrap().unwrap();
+    }
+    assert!(tasks[0].0.lock().unwrap().is_empty());
+    let second_group = |node: NodeId| &hosts.replicas[&(node.0, 2)];
+    tasks[1].only(Epoch::ZERO, second_group).await;
+}
+
+/// A Multi-Paxos election appends no entry, and the task must not wait for a client's command.
+#[tokio::test]
+async fn a_task_starts_in_an_idle_multi_paxos_group() {
+    let mut cluster = TestCluster::<MultiPaxos, _>::start(1, |_, _| Sum::default()).await;
+    let tasks = Tasks::default();
+    let supervisor = tasks.spawn(cluster.node(NodeId(1)));
+    tasks.only(Epoch::ZERO, |node| cluster.node(node)).await;
+    cluster.stop(NodeId(1)).await;
+    timeout(PATIENCE, supervisor).await.unwrap().unwrap();
+    assert!(tasks.0.lock().unwrap().is_empty());
+}
