@@ -23,13 +23,12 @@
 //! After a restore from a backup call `raise` before the first `add`: receivers may know the next numbers from jobs that were
 //! added after the backup. Epochs come again too: have receivers forget the highest one before the new nodes start.
 
-use bytes::Bytes;
 use consensus_core::{
-    Epoch, Index, NodeId,
+    Epoch, NodeId,
     runtime::ReplicaWatch,
-    typed::{self, Application, Typed},
+    typed::{Application, Typed},
 };
-use net_quic::{ClusterDir, SessionPool};
+use net_quic::{ClusterDir, TypedCallError, TypedClient};
 use raft::Raft;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -38,9 +37,10 @@ use std::{
     error::Error,
     io::{self, Write as _},
     process::{ExitCode, Stdio},
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
-use tokio::{process, time::sleep};
+use tokio::{process, sync::Mutex, time::sleep};
 
 /// The pause before a failed job or call is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -90,28 +90,15 @@ impl Application for Queue {
     }
 }
 
-async fn ask(group: &SessionPool, call: Bytes) -> Result<Jobs, Failure> {
-    Ok(typed::reply::<Queue>(&group.call(call).await?)?)
-}
-
-/// Runs the next job and records its completion, if this node still `leads` after reading the job.
-/// Returns whether it ran one. `ask` calls the group.
-async fn run_next<F>(
-    ask: impl Fn(Bytes) -> F,
-    leads: impl Fn() -> Option<Epoch>,
-) -> Result<bool, Failure>
+/// Runs a job and records its completion with `finish`.
+async fn run_job<F>(
+    (number, job): (u64, String),
+    epoch: Epoch,
+    finish: impl Fn(&Command) -> F,
+) -> Result<(), Failure>
 where
-    F: Future<Output = Result<Jobs, Failure>>,
+    F: Future<Output = Result<Jobs, TypedCallError>>,
 {
-    let Some(epoch) = leads() else {
-        return Ok(false);
-    };
-    let mut jobs = ask(typed::query::<Queue>(&1)?).await?;
-    // The next leader may have answered.
-    let Some((number, job)) = jobs.pop_first().filter(|_| leads() == Some(epoch)) else {
-        return Ok(false);
-    };
-    let finish = typed::command::<Queue>(&Command::Finish(number))?;
     let mut shell = process::Command::new("sh");
     shell.args(["-c", &job]).env("JOB", number.to_string());
     shell.env("EPOCH", epoch.to_string()).stdin(Stdio::null());
@@ -122,8 +109,8 @@ where
     }
     // The job has had its effect, so retry only the report: returning an error would run the job
     // again. `Finish` is idempotent, and also reaches a new leader.
-    while let Err(error) = ask(finish.clone()).await {
-        let why = net_quic::explain(&*error);
+    while let Err(error) = finish(&Command::Finish(number)).await {
+        let why = net_quic::explain(&error);
         let _ = writeln!(
             io::stderr(),
             "job {number} succeeded; retrying to record that: {why}"
@@ -132,29 +119,43 @@ where
     }
     // `println!` would panic when the terminal is closed, and end the node.
     let _ = writeln!(io::stdout(), "job {number} is done");
-    Ok(true)
+    Ok(())
 }
 
-/// Runs jobs whenever this node leads.
-async fn work(node: NodeId, watch: ReplicaWatch, group: SessionPool) {
-    let leads = || {
-        let now = watch.progress().leadership;
-        (now.leader == Some(node)).then_some(now.epoch)
-    };
-    let mut seen = Index::ZERO;
-    // A new job is an entry of the log, and so is the first one of a new leader.
-    while let Some(now) = watch.wait_until_applied(seen.next()).await {
-        seen = now.applied;
+struct Worker {
+    queue: TypedClient<Queue>,
+    watch: ReplicaWatch,
+    /// Held while a job runs, which may be longer than the leadership that started it.
+    running: Arc<Mutex<()>>,
+}
+
+impl Worker {
+    /// Runs jobs until it is cancelled, which happens when this node stops leading `epoch`.
+    async fn lead(&self, epoch: Epoch) {
         loop {
-            match run_next(|call| ask(&group, call), leads).await {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    let _ = writeln!(io::stderr(), "{}", net_quic::explain(&*error));
-                    sleep(RETRY).await;
-                }
+            if let Err(error) = self.run_next(epoch).await {
+                let _ = writeln!(io::stderr(), "{}", net_quic::explain(&*error));
+                sleep(RETRY).await;
             }
         }
+    }
+
+    /// Runs the next job. If there is none, waits until there may be one.
+    async fn run_next(&self, epoch: Epoch) -> Result<(), Failure> {
+        let running = Arc::clone(&self.running).lock_owned().await;
+        // Read before the query: a job that the reply lacks is in a later entry.
+        let seen = self.watch.progress().applied;
+        let Some(job) = self.queue.read(&1).await?.pop_first() else {
+            let applied = self.watch.wait_until_applied(seen.next()).await;
+            return applied.map(drop).ok_or("the node has stopped".into());
+        };
+        // Spawn the job, so that cancellation leaves it neither half done nor unreported.
+        let queue = self.queue.clone();
+        let job = tokio::spawn(async move {
+            let _running = running;
+            run_job(job, epoch, |finish| queue.call(finish)).await
+        });
+        job.await?
     }
 }
 
@@ -172,35 +173,34 @@ async fn run() -> Result<(), Failure> {
     }
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
-    let group = cluster.client()?.session_pool(Duration::from_secs(10));
-    let call = match command {
+    let queue = cluster.client()?.typed::<Queue>(Duration::from_secs(10));
+    let jobs = match command {
         ["run", node] => {
-            // What the node has to say, such as who leads. It goes on when its terminal is closed.
+            // Log leader changes and errors. The node keeps running if its terminal is closed.
             let log = tracing_subscriber::fmt().with_writer(io::stderr);
             log.with_ansi(false).log_internal_errors(false).init();
             let (node, state) = (NodeId(node.parse()?), Typed(Queue::default()));
-            let mut running = cluster.start::<Raft, _>(node, state).await?;
-            let working = tokio::spawn(work(node, running.watch().clone(), group));
-            tokio::select! {
-                ended = running.wait() => ended?,
-                worked = working => {
-                    // After a panic this node would go on leading, and run no jobs: let another one take over.
-                    worked?;
-                    running.wait().await?;
-                }
-            }
-            return Ok(());
+            let mut node = cluster.start::<Raft, _>(node, state).await?;
+            let worker = Worker {
+                queue,
+                watch: node.watch().clone(),
+                running: Arc::default(),
+            };
+            // Not spawned: if the worker panics, the process exits and another node takes over.
+            let leading = node.while_leading(|epoch| worker.lead(epoch));
+            let (exited, ()) = tokio::join!(node.wait(), leading);
+            return Ok(exited?);
         }
-        ["add", job] => typed::command::<Queue>(&Command::Add(job.to_string()))?,
-        ["drop", number] => typed::command::<Queue>(&Command::Finish(number.parse()?))?,
-        ["list", count] => typed::query::<Queue>(&count.parse()?)?,
+        ["add", job] => queue.call(&Command::Add(job.to_string())).await?,
+        ["drop", number] => queue.call(&Command::Finish(number.parse()?)).await?,
+        ["list", count] => queue.read(&count.parse()?).await?,
         _ => {
             // Higher at each restore, and by more than the jobs added since: that is less than one each millisecond.
             let by = UNIX_EPOCH.elapsed()?.as_millis() as u64;
-            typed::command::<Queue>(&Command::Raise(by))?
+            queue.call(&Command::Raise(by)).await?
         }
     };
-    for (number, job) in ask(&group, call).await? {
+    for (number, job) in jobs {
         println!("{number} {job}");
     }
     Ok(())
@@ -218,7 +218,7 @@ async fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use consensus_core::{StateMachine as _, service::Refusal};
+    use consensus_core::service::Refusal;
     use net_quic::SessionError;
     use std::{cell::RefCell, fs, future::ready};
 
@@ -229,22 +229,19 @@ mod tests {
         fs::write(&runs, "").unwrap();
         let mut queue = Queue::default();
         queue.apply(Command::Add(format!("echo $JOB >> {}", runs.display())));
-        let queue = RefCell::new(Typed(queue));
+        let job = queue.read(1).pop_first().unwrap();
+        let queue = RefCell::new(queue);
         let failures = [SessionError::Unknown, SessionError::Refused(Refusal::Busy)];
         let failures = RefCell::new(failures.into_iter());
-        let ask = |call: Bytes| {
-            let mut queue = queue.borrow_mut();
-            let reply = if queue.is_read(&call) {
-                queue.read(Index(1), &call)
-            } else if let Some(failure) = failures.borrow_mut().next() {
-                return ready(Err(failure.into()));
-            } else {
-                queue.apply(Index(1), &call)
-            };
-            ready(Ok(typed::reply::<Queue>(&reply).unwrap()))
+        let finish = |command: &Command| match (failures.borrow_mut().next(), command) {
+            (Some(failure), _) => ready(Err(failure.into())),
+            (None, Command::Finish(job)) => {
+                ready(Ok(queue.borrow_mut().apply(Command::Finish(*job))))
+            }
+            (None, _) => panic!("expected `Finish`"),
         };
-        // Like `work`, continue after an error.
-        while !matches!(run_next(&ask, || Some(Epoch::of_term(1))).await, Ok(false)) {}
+        run_job(job, Epoch::of_term(1), finish).await.unwrap();
+        assert_eq!(queue.borrow().read(1), Jobs::new());
         assert_eq!(fs::read_to_string(&runs).unwrap(), "1\n");
         assert_eq!(failures.borrow().len(), 0);
         fs::remove_file(&runs).unwrap();

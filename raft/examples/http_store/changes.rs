@@ -1,8 +1,7 @@
 //! Requests that wait until a value changes, so that clients need not poll.
 
-use super::{Failure, Get, Reply, Store, ask};
-use consensus_core::{runtime::ReplicaWatch, typed};
-use net_quic::SessionPool;
+use super::{Failure, Get, Group, Reply};
+use consensus_core::runtime::ReplicaWatch;
 use std::{
     io::{self, Write as _},
     sync::{
@@ -61,7 +60,7 @@ impl Changes {
     /// Every command wakes all requests that wait here, and each of them asks the group once.
     pub(super) async fn read(
         &self,
-        group: &SessionPool,
+        group: &Group,
         key: &str,
         after: Option<u64>,
     ) -> Result<Reply, Failure> {
@@ -72,7 +71,7 @@ impl Changes {
             // Taken before the query: a change that its answer lacks is a later entry than this one.
             let seen = self.applied.progress().applied;
             let key = key.to_owned();
-            let entry = ask(group, typed::query::<Store>(&Get { key })?).await?;
+            let entry = group.read(&Get { key }).await?;
             if after != Some(entry.version) {
                 return Ok(entry);
             }

@@ -1,12 +1,11 @@
 //! Translates HTTP requests into commands and queries, and their results into responses.
 
 use super::{
-    Command, Failure, Store, ask,
+    Command, Failure, Group,
     changes::{Changes, TooManyWaiters},
     condition::{Condition, Unmet},
 };
 use bytes::Bytes;
-use consensus_core::typed;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -14,7 +13,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
-use net_quic::{SessionError, SessionPool};
+use net_quic::TypedCallError;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -28,7 +27,7 @@ type Rejection = (StatusCode, String);
 
 /// Any node serves any request, by calling the group.
 pub(super) async fn respond<B>(
-    group: &SessionPool,
+    group: &Group,
     changes: &Changes,
     request: Request<B>,
 ) -> Response<String>
@@ -49,7 +48,7 @@ where
 }
 
 async fn read(
-    group: &SessionPool,
+    group: &Group,
     changes: &Changes,
     head: &Parts,
 ) -> Result<Response<String>, Rejection> {
@@ -81,7 +80,7 @@ async fn read(
     Ok(with_version(result, found.version))
 }
 
-async fn write<B>(group: &SessionPool, head: &Parts, body: B) -> Result<Response<String>, Rejection>
+async fn write<B>(group: &Group, head: &Parts, body: B) -> Result<Response<String>, Rejection>
 where
     B: Body<Data = Bytes, Error: Into<Failure>>,
 {
@@ -103,8 +102,8 @@ where
         _ if value.is_empty() => Command::Delete { key, condition },
         _ => return Err(bad_request("DELETE takes no content")),
     };
-    let reply = async { ask(group, typed::command::<Store>(&command)?).await }.await;
-    let reply = reply.map_err(|error| failure(&head.method, &error))?;
+    let reply = group.call(&command).await;
+    let reply = reply.map_err(|error| failure(&head.method, &error.into()))?;
     if reply.is_rejected {
         return Err(precondition_failed());
     }
@@ -164,7 +163,7 @@ fn query(head: &Parts) -> Option<&str> {
 
 /// The status and message when the group has returned no result.
 pub(super) fn failure(method: &Method, error: &Failure) -> (StatusCode, String) {
-    let has_changed_nothing = match error.downcast_ref::<SessionError>() {
+    let has_changed_nothing = match error.downcast_ref::<TypedCallError>() {
         _ if method == Method::GET => true,
         Some(error) => !error.is_unknown(),
         None => false,

@@ -19,16 +19,15 @@ mod condition;
 mod handler;
 mod unread;
 
-use bytes::Bytes;
 use changes::Changes;
 use condition::Condition;
 use consensus_core::{
     NodeId,
-    typed::{self, Application, Typed},
+    typed::{Application, Typed},
 };
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use net_quic::{ClusterDir, SessionPool};
+use net_quic::{ClusterDir, TypedClient};
 use raft::Raft;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -58,6 +57,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Failure = Box<dyn Error + Send + Sync>;
+type Group = TypedClient<Store>;
 
 /// While a snapshot is written, the state takes three times its memory: see [`Typed`].
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -144,12 +144,8 @@ impl Application for Store {
     }
 }
 
-async fn ask(group: &SessionPool, call: Bytes) -> Result<Reply, Failure> {
-    Ok(typed::reply::<Store>(&group.call(call).await?)?)
-}
-
 /// Serves up to `limit` connections, each in its own task, which drops its `changes` when it ends.
-async fn serve(listener: TcpListener, limit: usize, group: SessionPool, changes: Changes) {
+async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Changes) {
     let slots = Arc::new(Semaphore::new(limit));
     let (full, is_full) = watch::channel(false);
     loop {
@@ -218,7 +214,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let mut node = cluster
         .start::<Raft, _>(node, Typed(Store::default()))
         .await?;
-    let group = cluster.client()?.session_pool(Duration::from_secs(10));
+    let group = cluster.client()?.typed(Duration::from_secs(10));
     let listener = TcpListener::bind(http).await;
     let listener = listener.map_err(|error| format!("cannot listen at {http}: {error}"))?;
     let (stop, stopping) = watch::channel(());

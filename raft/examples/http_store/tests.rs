@@ -1,7 +1,11 @@
 use super::{changes::WAIT, condition::Unmet, handler::failure, *};
-use consensus_core::{Index, StateMachine as _, service::Refusal, typed::TypedError};
+use consensus_core::{
+    Index, StateMachine as _,
+    service::Refusal,
+    typed::{self, TypedError},
+};
 use hyper::{HeaderMap, Method};
-use net_quic::{SessionError, testing::TestCluster};
+use net_quic::{SessionError, TypedCallError, testing::TestCluster};
 use std::{io::ErrorKind, net::SocketAddr};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, duplex},
@@ -13,9 +17,9 @@ use tokio::{
 /// A client sends a command again when it reads 503.
 #[test]
 fn a_write_that_may_have_been_carried_out_is_not_said_to_be_undone() {
-    let status = |method, error: Failure| failure(&method, &error).0.as_u16();
+    let status = |method, error: TypedCallError| failure(&method, &error.into()).0.as_u16();
     let expired = || SessionError::Refused(Refusal::SessionExpired).into();
-    let perhaps: [Failure; 4] = [
+    let perhaps: [TypedCallError; 4] = [
         SessionError::Unknown.into(),
         SessionError::AnswerTooLong { size: 2, limit: 1 }.into(),
         TypedError::ReplyLost("no such date".into()).into(),
@@ -74,15 +78,14 @@ async fn a_connection_ends_when_its_client_takes_nothing_and_not_when_it_is_slow
     assert_eq!(given_up.map_err(|why| why.kind()), Err(ErrorKind::TimedOut));
 }
 
-async fn put(group: &SessionPool, value: &str) {
+async fn put(group: &Group, value: &str) {
     let (key, value) = ("a".to_owned(), value.to_owned());
     let condition = Condition::default();
-    let put = typed::command::<Store>(&Command::Put {
+    let put = group.call(&Command::Put {
         key,
         value,
         condition,
     });
-    let put = ask(group, put.expect("it can be written"));
     put.await.expect("the group serves");
 }
 
@@ -90,7 +93,7 @@ async fn put(group: &SessionPool, value: &str) {
 async fn a_request_waits_for_the_next_write_through_a_failover_and_not_for_a_node_that_stops() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Typed(Store::default())).await;
     let client = cluster.dir().client().expect("its folder is there");
-    let group = client.session_pool(Duration::from_secs(60));
+    let group = client.typed(Duration::from_secs(60));
     put(&group, "old").await;
     let leader = cluster.leader().await;
     let other = NodeId(leader.0 % 3 + 1);
@@ -188,7 +191,7 @@ impl Server {
     async fn start(connections: usize, waiters: usize) -> Self {
         let cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Store::default())).await;
         let client = cluster.dir().client().unwrap();
-        let group = client.session_pool(Duration::from_secs(60));
+        let group = client.typed(Duration::from_secs(60));
         put(&group, "old").await;
         let (stop, stopping) = watch::channel(());
         let changes = Changes::new(cluster.node(NodeId(1)).watch().clone(), stopping, waiters);
