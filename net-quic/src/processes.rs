@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::{
     fs,
     io::{BufRead, BufReader, Lines},
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     ops::Range,
     path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
@@ -37,6 +37,8 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
         let number = first.wrapping_add(ASKED.fetch_add(1, Relaxed));
         let port = STEADY.start + number % (STEADY.end - STEADY.start);
         let port = u16::try_from(port).expect("a port");
+        // Some tests use the port for TCP.
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
         UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()
     });
     let sockets = any.take(count);

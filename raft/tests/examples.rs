@@ -366,3 +366,74 @@ fn a_store_that_is_told_to_stop_answers_open_requests_first() {
     assert!(response.starts_with("HTTP/1.1 204 "), "{response}");
     assert!(node.finish());
 }
+
+/// Repeats a client command until its output is accepted.
+fn ask_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -> String {
+    let began = Instant::now();
+    loop {
+        match store.ask(words) {
+            Ok(output) if accept(&output) => return output,
+            other => assert!(began.elapsed() < Duration::from_secs(120), "{other:?}"),
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
+    let _alone = alone();
+    let dir = std::env::temp_dir().join(format!("over-tcp-{}", std::process::id()));
+    let store = Processes::new(example("raft", "over_tcp"), dir.clone(), 3);
+    store.ask(&["init"]).unwrap();
+    assert!(store.ask(&["init"]).is_err(), "a cluster is created once");
+    let ask = |words: &[&str]| ask_until(&store, words, |_| true);
+    let status = |node: &str, name: &str| -> u64 {
+        let status = ask(&["status", node]);
+        let value = status.lines().find_map(|line| line.strip_prefix(name));
+        value.unwrap().trim().parse().unwrap()
+    };
+    NODES.iter().for_each(|node| store.run(*node));
+    ask(&["put", "early", "1"]);
+    ask_until(&store, &["peek", "3", "early"], |value| value == "1");
+
+    // Write until both other nodes have compacted an entry that node 3 lacks. The value makes the
+    // snapshot longer than one frame.
+    store.kill(NODES[2]);
+    let missed: u64 = ask(&["put", "missed", "2"]).parse().unwrap();
+    let large = "x".repeat(100_000);
+    for round in 0.. {
+        ask(&["put", "large", &large]);
+        if ["1", "2"]
+            .iter()
+            .all(|node| status(node, "compacted") >= missed)
+        {
+            break;
+        }
+        assert!(round < 1_000, "the logs are never compacted");
+    }
+    store.run(NODES[2]);
+    ask_until(&store, &["peek", "3", "missed"], |value| value == "2");
+    assert!(status("3", "snapshots_received") > 0);
+
+    // Node 3 restarts from the snapshot that it received, without any peer.
+    NODES.iter().for_each(|node| store.kill(*node));
+    store.run(NODES[2]);
+    ask_until(&store, &["peek", "3", "missed"], |value| value == "2");
+
+    // A write now needs node 3.
+    store.run(NODES[1]);
+    ask(&["put", "late", "3"]);
+    for (key, value) in [
+        ("early", "1"),
+        ("missed", "2"),
+        ("late", "3"),
+        ("large", &large),
+    ] {
+        assert_eq!(ask(&["get", key]), value);
+    }
+
+    // A node that has lost its disk must not vote again.
+    fs::remove_dir_all(dir.join("data-1")).unwrap();
+    let rejected = store.ask(&["run", "1"]).unwrap_err();
+    assert!(rejected.contains("data-1"), "{rejected}");
+}
