@@ -1,37 +1,38 @@
-//! Framework in which agreement protocols are written, run and tested. The five protocols have
-//! crates of their own; [`replicated`] and [`sharded`] combine them.
+//! The interfaces, runtime, storage and test tools that the five protocol crates share.
 //!
-//! A protocol is a deterministic state machine, a [`Protocol`]: a driver hands it inputs (messages, requests,
-//! timers), and it answers with effects (messages, records for the disk, events for the application). It never
-//! waits, and reads no clock. The same code runs in four environments:
+//! # Usage
 //!
-//! | environment | module | purpose |
-//! |---|---|---|
-//! | simulator | `sim` (feature `sim`) | one seed decides faults, time and order; a failure replays from its seed |
-//! | model checker | `model` (feature `model`) | every order of events of a small cluster |
-//! | benchmark | package `bench` | one thread, everything in memory |
-//! | real node | `runtime` (feature `runtime`) | tokio, a write-ahead log, a transport |
+//! To build a service you need only these names. `net_quic::ClusterDir` runs it on real nodes, as in
+//! `docs/tutorial.md`.
 //!
-//! The crate has four parts:
+//! | name | purpose |
+//! |---|---|
+//! | `typed::Application` (feature `typed`) | your service, with commands that are Rust types |
+//! | [`StateMachine`] | your service, with commands that are bytes, or with a large or on-disk state |
+//! | [`NodeId`], [`GroupId`], [`Index`], [`Epoch`] | identify a node, a group, a log entry and a leadership |
+//! | [`LogClock`] | deterministic time inside a state machine |
+//! | `runtime::Management` (feature `runtime`) | membership changes and leadership transfer |
+//! | `sim::run_machine` (feature `sim`) | tests a state machine under crashes and partitions |
+//!
+//! # For authors of protocols and drivers
+//!
+//! A [`Protocol`] is a deterministic state machine. A driver gives it inputs (messages, requests,
+//! timers), and it returns [`Effects`] (messages, records for the disk, events for the application).
+//! It never blocks and reads no clock. Only [`Gate`] decides which messages wait for the disk.
 //!
 //! | part | modules |
 //! |---|---|
-//! | vocabulary: what a protocol crate needs | [`Protocol`], [`Effects`], [`Gate`], [`contract`], [`log`], [`wire`], [`service`], [`admission`] |
-//! | node runtime and storage | `runtime` (feature `runtime`), [`storage`] (the write-ahead log: feature `wal`), [`text`] (files as people save them) |
-//! | simulator and checkers | `sim`, `model`, `check` (features of the same names), [`fault`] |
-//! | demo applications | [`apps`]: a key-value store and a bank |
+//! | writing a protocol | [`contract`], [`log`], [`wire`], [`service`], [`admission`] |
+//! | combining protocols | [`replicated`], [`sharded`] |
+//! | real nodes (`docs/guides/own-transport.md`) | `runtime` (feature `runtime`), [`storage`] (the write-ahead log needs the feature `wal`) |
+//! | simulator, model checker, history checkers | `sim`, `model`, `check` (features of the same names), [`fault`] |
+//! | built-in key-value store and bank | [`apps`] |
 //!
-//! The application's side of a replicated log is a [`StateMachine`], or an `Application` of the module `typed` (feature
-//! `typed`), whose commands are Rust types.
+//! ## A complete protocol
 //!
-//! Which messages have to wait until which records are on disk is decided in one place, [`Gate`]. [`Effects`]
-//! lists the calls by which a protocol says what waits.
-//!
-//! # A complete protocol
-//!
-//! A value is stored when the disks of two nodes hold it. The node that gets the request writes the value and
-//! sends it to the other node at once. The other node writes it too and answers; the answer waits until the
-//! value is on disk, because [`Effects::send`] always waits.
+//! A value is stored once it is on the disks of two nodes. The node that receives the request writes
+//! the value and immediately sends it to the other node, which writes it too and responds. The
+//! response waits until the value is durable, because [`Effects::send`] always waits.
 //!
 //! ```
 //! use consensus_core::*;
@@ -67,7 +68,7 @@
 //!         match input {
 //!             Input::Request(value) => {
 //!                 self.write(value, effects);
-//!                 // No other node ever asks, so the right to ask needs no record.
+//!                 // Only this node sends `Store`, so its right to send needs no record.
 //!                 let why = Early::Authority(Lsn::ZERO);
 //!                 effects.send_early(self.other, Message::Store { value }, why);
 //!             }
@@ -95,7 +96,7 @@
 //!     }
 //! }
 //!
-//! // The driver: it keeps messages and events until the lines below look at them.
+//! // The driver collects messages and events for the assertions below.
 //! #[derive(Default)]
 //! struct Out { messages: Vec<Message>, events: Vec<u64> }
 //! impl Outlet<Message, u64> for Out {
@@ -119,7 +120,7 @@
 //! assert_eq!(a.step(Input::Request(7)), 1); // one record, and already on the way to b:
 //! let message = a.out.messages.remove(0);
 //! b.step(Input::Receive { from: NodeId(1), message });
-//! assert!(b.out.messages.is_empty(), "held: b's disk has not answered");
+//! assert!(b.out.messages.is_empty(), "held: b's record is not durable yet");
 //! b.step(Input::Durable(Lsn(1)));
 //! let message = b.out.messages.remove(0);
 //! assert_eq!(message, Message::Stored {});

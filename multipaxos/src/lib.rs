@@ -1,6 +1,14 @@
 //! Multi-Paxos: a replicated log under a stable leader.
 //!
-//! # In five sentences
+//! # Usage
+//!
+//! A service needs two names: [`MultiPaxos`], and [`Options`] to tune it. Start a node with
+//! `net_quic::ClusterDir::start::<MultiPaxos, _>(id, state)`, as in `docs/tutorial.md`.
+//!
+//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
+//! this page describes the algorithm.
+//!
+//! # Overview
 //!
 //! A candidate asks acceptors to *promise* a ballot, once for all slots of the log, and a quorum of
 //! promises reveals every value that may have been chosen. It re-proposes the highest-ballot value
@@ -33,7 +41,7 @@
 //! follow, and one disk write per node. The leader's write runs in parallel with the others. A
 //! batch of reads costs 2(N−1) messages and no write. Heartbeats cost 2N(N−1) messages per round.
 //!
-//! # What must be on disk before what
+//! # Persistence rules
 //!
 //! | step | waits until this is durable | because |
 //! |---|---|---|
@@ -61,10 +69,9 @@
 //!   The mismatch is detected only while more than half of the nodes have the old settings, and not
 //!   if [`Options::elections`] is off.
 //! - A non-member may still fetch chosen entries. That is how a removed node learns of its removal.
-//! - A wiped disk must not rejoin under the old node's ID. The program that starts a node enforces
-//!   this (`net_quic::node` does), not this crate:
-//!   [`Member::disk`](consensus_core::contract::replicated_log::Member::disk) is not checked. A
-//!   removed node may be added again with a blank disk. Unless [`Options::elections`] is off, the
+//! - A node with a wiped disk must not take part until it is readmitted. The driver enforces this
+//!   with [`consensus_core::admission`], as `net_quic` does. A removed node may be added again with
+//!   a blank disk. Unless [`Options::elections`] is off, the
 //!   leader rejects that until enough other voters have the old disk's data. The leader knows the
 //!   last 64 membership changes, including those before a snapshot only if the release that took
 //!   the snapshot recorded them. For older configurations it goes by the initial members and the
@@ -82,7 +89,7 @@
 //!   after it are retained too, up to the largest of four times `keep_bytes`, the size of the
 //!   snapshot, and 16 MiB.
 //!
-//! # Rest
+//! # Quiescence
 //!
 //! A driver that calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets an idle
 //! group quiesce (*rest*) once every responsive member is up to date. No member then sends, writes,

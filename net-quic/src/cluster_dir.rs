@@ -302,7 +302,10 @@ impl ClusterDir {
         }
     }
 
-    /// Starts a node around `machine`. See [`with_snapshot_every`](Self::with_snapshot_every).
+    /// Starts a node around `machine`. **This is the recommended way to start a node.** The node
+    /// syncs every write before acknowledging it, [takes snapshots](Self::with_snapshot_every),
+    /// reloads renewed certificates, and runs `machine` on its own task, where it cannot delay
+    /// heartbeats.
     ///
     /// A `machine` in memory is empty, at every node and at every start: the log alone fills it. Data that it already had would be
     /// missing at nodes that join later, without an error, and at this one after a restart. To begin with existing data, found the
@@ -329,7 +332,8 @@ impl ClusterDir {
             .await
     }
 
-    /// The same with other [settings](Self::settings) and [limits](Self::log_limits).
+    /// Like [`start`](Self::start), with adjusted [settings](Self::settings) and
+    /// [limits](Self::log_limits).
     ///
     /// ```no_run
     /// # use consensus_core::{NodeId, StateMachine, service::replicated_log::Limits};
@@ -363,7 +367,7 @@ impl ClusterDir {
 
     /// Starts a node for transactions over several resources, such as databases. `resource` is what takes part here, or
     /// [`NoResource`](consensus_core::service::external::NoResource) at a node that only coordinates. Clients begin transactions by
-    /// [`Client::transactions`].
+    /// [`Client::transactions`]. To replicate a state machine instead, use [`start`](Self::start).
     ///
     /// ```no_run
     /// # async fn start<A>(cluster: net_quic::ClusterDir) -> Result<(), Box<dyn std::error::Error>>
@@ -399,7 +403,8 @@ impl ClusterDir {
             .await
     }
 
-    /// The same with other [settings](Self::settings).
+    /// Like [`start_participant`](Self::start_participant), with adjusted
+    /// [settings](Self::settings).
     ///
     /// # Errors
     /// [`StartError`].
@@ -423,7 +428,7 @@ impl ClusterDir {
     }
 
     /// Starts a node with many groups, with its [settings](Self::host_settings). Give its replicas these
-    /// [limits](Self::log_limits).
+    /// [limits](Self::log_limits). For a single group, use [`start`](Self::start).
     ///
     /// # Errors
     /// [`StartError`].

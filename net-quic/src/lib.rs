@@ -22,11 +22,12 @@
 //! Most programs need none of the other items.
 //!
 //! - [`node`] starts nodes whose directories and certificates you manage yourself.
-//! - [`ClusterCa`], [`Identity`] and [`Name`] are the certificates. A certificate identifies a peer or
-//!   client, and the first frame must agree with it. The protocol decides who is a *member*.
-//! - An [`Endpoint`] serves a node's peers and clients on one port, and sees protocols only as bytes.
-//!   Two peers share one connection, dialled by the lower ID, or by the higher if the lower does not
-//!   dial. Each direction and message class has its own stream, so bulk data never blocks a heartbeat.
+//! - [`ClusterCa`], [`Identity`] and [`Name`] are the certificates. A certificate identifies a peer
+//!   or client, and the first frame must agree with it. The protocol decides who is a *member*.
+//! - An [`Endpoint`] serves a node's peers and clients on one port, and sees protocols only as
+//!   bytes. Two peers share one connection, dialled by the lower ID, or by the higher if the lower
+//!   does not dial. Each direction and message class has its own stream, so bulk data never blocks
+//!   a heartbeat.
 //! - A [`HostAddress`] is an IP address, or a host name that is resolved for each new connection.
 //!   Addresses from the operator and from the group's log are both tried.
 //!

@@ -1,5 +1,13 @@
 //! Single-decree Paxos for any number of independent instances, with reads.
 //!
+//! # Usage
+//!
+//! A service needs two names: [`Paxos`], and [`Options`] to tune it. `docs/guides/registers.md`
+//! shows how to start nodes and call them.
+//!
+//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
+//! this page describes the algorithm.
+//!
 //! # Overview
 //!
 //! A proposer asks the acceptors to *promise* a ballot, and a quorum of promises reveals any value

@@ -1,6 +1,14 @@
 //! Raft: a replicated log with a strong leader \[Ongaro14\].
 //!
-//! # In five sentences
+//! # Usage
+//!
+//! A service needs two names: [`Raft`], and [`Options`] to tune it. Start a node with
+//! `net_quic::ClusterDir::start::<Raft, _>(id, state)`, as in `docs/tutorial.md`.
+//!
+//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
+//! this page describes the algorithm.
+//!
+//! # Overview
 //!
 //! Time is divided into *terms*, and each term has at most one *leader*, elected by a majority.
 //! Only the leader appends entries; followers copy its log and overwrite conflicting entries. An
@@ -20,7 +28,7 @@
 //! | follower | `Appended`, `Conflict`, `Heard`, `ReadIndex` | leader |
 //! | any member | `Removed` | a removed node that starts an election |
 //!
-//! # What must be on disk before what
+//! # Persistence rules
 //!
 //! | record | must be durable before |
 //! |---|---|
@@ -47,27 +55,10 @@
 //!
 //! A new node is added as a learner, catches up from the log or a snapshot, and is then promoted to
 //! voter. Any node can be removed, including the leader. On real nodes the log stores each member's
-//! address as its *context* (`net_quic::member`), and its disk ID, so that no other disk can be
-//! mistaken for that member:
+//! address as its *context*, and its disk ID, so that no other disk can be mistaken for that member.
+//! `net_quic::ClusterDir::join` performs these steps: see `docs/operating/membership.md`.
 //!
-//! ```no_run
-//! use consensus_core::{NodeId, runtime::{ManageError, Management}};
-//! use std::time::Duration;
-//!
-//! # async fn replace(client: &net_quic::Client, disk: consensus_core::DiskId) -> Result<(), ManageError> {
-//! let timeout = Duration::from_secs(60);
-//! // `client` has an operator's certificate; a node's own `handle()` will do where it leads. Node 4 was
-//! // started with `Settings::joins`, and its disk formatted by `net_quic::node::init`.
-//! let four = net_quic::member(NodeId(4), disk, "10.0.0.4:7000".parse().expect("an address"));
-//! client.add_learner(four, timeout).await?;
-//! client.promote(NodeId(4), timeout).await?; // waits until it has caught up
-//! client.remove(NodeId(1), timeout).await?;
-//! client.transfer_leadership(Some(NodeId(4)), timeout).await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Rest
+//! # Quiescence
 //!
 //! An idle leader sends heartbeats forever, which is too costly for a node with thousands of
 //! groups. A driver that calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets a

@@ -1,6 +1,15 @@
 //! Three-phase commit: either all participants commit their part of a transaction, or none does,
 //! and the surviving participants can finish it without the coordinator.
 //!
+//! # Usage
+//!
+//! A service needs [`ThreePhase`], [`Options`] and [`Mode`]. **Set [`Options::mode`] to
+//! [`Mode::Quorum`] on every node**: the default is not atomic in a partition. Start a node with
+//! `net_quic::ClusterDir::start_participant_with`, as in `docs/guides/databases.md`.
+//!
+//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
+//! this page describes the algorithm.
+//!
 //! # Overview
 //!
 //! As in two-phase commit, a coordinator asks every participant whether it can commit, and a yes

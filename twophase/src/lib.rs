@@ -1,5 +1,18 @@
 //! Two-phase commit: either all participants commit their part of a transaction, or none does.
 //!
+//! # Usage
+//!
+//! | name | purpose |
+//! |---|---|
+//! | [`TwoPhase`], [`ReplicatedTwoPhase`] | the protocol, with a single or a replicated coordinator |
+//! | [`Options`] | timeouts and limits |
+//! | `postgres`, `mysql` (features of the same names) | databases as participants; see also [custom resources](#custom-resources) |
+//!
+//! Start a node with `net_quic::ClusterDir::start_participant`, as in `docs/guides/databases.md`.
+//!
+//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
+//! this page describes the algorithm.
+//!
 //! # Overview
 //!
 //! A coordinator asks every participant whether it can commit. A participant that votes yes has

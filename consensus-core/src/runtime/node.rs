@@ -129,6 +129,8 @@ pub struct Running<A: Algorithm> {
 /// Rebuilds the protocol from what its disk holds and starts the node's tasks on the runtime of the
 /// caller.
 ///
+/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
+///
 /// # Errors
 /// When the configuration is not valid or the log cannot be read as this protocol's; the disk is
 /// then dropped unchanged.
@@ -145,6 +147,8 @@ pub fn start<A: Runnable, T: Transport<A::Message>>(
 /// As [`start`], with the caller's service instead of the one for harnesses, and with a keeper for
 /// its snapshots.
 ///
+/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
+///
 /// # Errors
 /// As [`start`].
 ///
@@ -160,6 +164,8 @@ pub fn start_with<A: Runnable, T: Transport<A::Message>>(
 
 /// As [`start_with`], and after `rests_after` heartbeats without a request the protocol may rest: the caller's transport
 /// keeps the promises of [`Protocol::may_rest`](crate::Protocol::may_rest).
+///
+/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
 /// # Errors
 /// As [`start`].
@@ -182,6 +188,8 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
 /// As [`start_with`], for one of many nodes in a process: a service that is placed [apart](Placement::Apart) delays
 /// others by a few milliseconds at most, even if it never returns. With `rests_after` the protocol may rest, as with [`start_resting`]. Give all of them
 /// the same `awake`: default time-outs and heartbeat intervals are longer while hundreds do not rest.
+///
+/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
 /// # Errors
 /// As [`start`].
@@ -217,6 +225,8 @@ pub struct Context<'a> {
 }
 
 /// The general form of [`start_with`], [`start_resting`] and [`start_among`].
+///
+/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
 /// # Errors
 /// As [`start`].

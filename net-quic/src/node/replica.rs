@@ -36,6 +36,10 @@ const BESIDE_A_COMMAND: usize = 64 << 10;
 
 /// Opens the disk, binds the socket and starts a node around `machine`.
 ///
+/// Prefer [`ClusterDir::start`](crate::ClusterDir::start). Here, default settings and limits
+/// give a node that keeps nothing on disk, takes no snapshots, reloads no certificate, and delays
+/// its heartbeats while a command runs.
+///
 /// A command has to fit into a message between nodes: longer ones than
 /// [`frame_bytes_max`](crate::Limits::frame_bytes_max) allows are refused, whatever `limits` says.
 ///

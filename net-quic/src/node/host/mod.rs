@@ -123,6 +123,9 @@ impl Host {
     /// Opens the disk and binds the socket. Groups that have records there are [listed](Self::groups), kept, and wait
     /// to be started.
     ///
+    /// Prefer [`ClusterDir::start_host`](crate::ClusterDir::start_host), whose settings are durable
+    /// and which reloads renewed certificates.
+    ///
     /// A folder of a node that was started without a host is that of a host with group 0.
     ///
     /// # Errors

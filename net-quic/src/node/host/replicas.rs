@@ -76,6 +76,9 @@ impl Host {
     /// Starts a replica of a replicated state machine around `machine`, while others run. Keep what is returned: the
     /// replica stops when it is dropped.
     ///
+    /// Take `limits` from [`ClusterDir::log_limits`](crate::ClusterDir::log_limits). For a node with
+    /// one group, use [`ClusterDir::start`](crate::ClusterDir::start).
+    ///
     /// A command has to fit into a message between nodes: longer ones than
     /// [`frame_bytes_max`](crate::Limits::frame_bytes_max) allows are refused, whatever `limits` says.
     ///
@@ -107,7 +110,8 @@ impl Host {
     }
 
     /// As [`start_replica`](Self::start_replica), of any protocol and with any service: `service` makes it from the
-    /// protocol's options, the founders, the node and its incarnation.
+    /// protocol's options, the founders, the node and its incarnation. For a state machine in a
+    /// single group, use [`ClusterDir::start`](crate::ClusterDir::start).
     ///
     /// # Errors
     /// [`StartError`].
