@@ -1,5 +1,6 @@
 //! The key-value state machine that the harnesses replicate.
 
+use super::entry::Entry;
 use crate::{
     Decoder, Field, Index, NodeId, StateMachine, Wire,
     contract::register::Version,
@@ -56,65 +57,6 @@ impl Held {
         };
         *self = Self::Shared(Arc::clone(&part));
         part
-    }
-}
-
-/// A value of at least this size is shared with a snapshot instead of being copied with its
-/// partition.
-const LONG: usize = 4 << 10;
-
-/// A key with its version and newest value. The key and a short value share one allocation: a busy
-/// node writes a different key each time, and each cache miss costs as much as the rest of the
-/// write.
-#[derive(Clone, PartialEq, Eq)]
-struct Entry {
-    version: Version,
-    key_bytes: usize,
-    bytes: Vec<u8>,
-    /// The value, if it is long.
-    long: Option<Arc<Vec<u8>>>,
-}
-
-impl Entry {
-    fn new(key: &[u8]) -> Self {
-        Self {
-            version: Version::ZERO,
-            key_bytes: key.len(),
-            bytes: key.to_vec(),
-            long: None,
-        }
-    }
-
-    #[inline]
-    fn key(&self) -> &[u8] {
-        &self.bytes[..self.key_bytes]
-    }
-
-    #[inline]
-    fn value(&self) -> &[u8] {
-        match &self.long {
-            Some(long) => long,
-            None => &self.bytes[self.key_bytes..],
-        }
-    }
-
-    /// Sets the value and increments the version. Reuses the previous allocation unless that is a
-    /// long value's and much too large, so a put on an existing key usually does not allocate.
-    #[inline]
-    fn set(&mut self, value: &[u8]) {
-        self.version = self.version.next();
-        self.bytes.truncate(self.key_bytes);
-        if value.len() < LONG {
-            self.long = None;
-            self.bytes.extend_from_slice(value);
-        } else if let Some(own) = self.long.as_mut().and_then(Arc::get_mut)
-            && own.capacity() / 2 <= value.len()
-        {
-            own.clear();
-            own.extend_from_slice(value);
-        } else {
-            self.long = Some(Arc::new(value.to_vec()));
-        }
     }
 }
 
@@ -405,6 +347,8 @@ impl Iterator for Frozen {
 mod tests {
     use super::*;
 
+    const LONG: usize = 4 << 10;
+
     fn put(machine: &mut KeyValue, index: u64, key: u64, value: &[u8]) {
         let command = encode(&Operation::Put {
             key: Bytes::copy_from_slice(&key.to_le_bytes()),
@@ -497,22 +441,6 @@ mod tests {
                 entry.is_some_and(|entry| entry.value() == value)
             }));
         }
-    }
-
-    /// Otherwise a million keys that each once held 1 MiB would take a terabyte.
-    #[test]
-    fn a_shorter_value_gives_memory_back() {
-        let mut machine = KeyValue::default();
-        let mut capacity = |bytes| {
-            put(&mut machine, 1, 1, &vec![7; bytes]);
-            machine.known(&1u64.to_le_bytes(), |entry| {
-                let long = entry.and_then(|entry| entry.long.as_ref());
-                long.map(|long| long.capacity())
-            })
-        };
-        assert_eq!(capacity(1 << 20), Some(1 << 20));
-        assert_eq!(capacity(600 << 10), Some(1 << 20), "it is used again");
-        assert_eq!(capacity(5_000), Some(5_000));
     }
 
     /// Keys that are numbers, or names that end in numbers, are spread evenly enough.

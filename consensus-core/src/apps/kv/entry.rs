@@ -1,0 +1,131 @@
+//! One key of the store, with its version and value.
+
+use crate::contract::register::Version;
+use alloc::{sync::Arc, vec::Vec};
+use core::iter;
+
+/// A value of at least this size is shared with a snapshot instead of being copied with its
+/// partition. Random writes touch every partition within moments of a snapshot, so copying the
+/// values would double the store's memory. Shorter values are cheaper to copy than to count.
+const SHARED_BYTES_MIN: usize = 128;
+
+/// A key followed by its value. They share one allocation: a busy node writes a different key each
+/// time, and each cache miss costs as much as the rest of the write.
+#[derive(Clone)]
+enum Buffer {
+    Owned(Vec<u8>),
+    /// May be longer than its content.
+    Shared(Arc<[u8]>),
+}
+
+/// A key with its version and newest value.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub(super) version: Version,
+    key_bytes: usize,
+    /// The length of the key and the value.
+    length: usize,
+    buffer: Buffer,
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        (self.version, self.key(), self.value()) == (other.version, other.key(), other.value())
+    }
+}
+
+impl Eq for Entry {}
+
+impl Entry {
+    pub(super) fn new(key: &[u8]) -> Self {
+        Self {
+            version: Version::ZERO,
+            key_bytes: key.len(),
+            length: key.len(),
+            buffer: Buffer::Owned(key.to_vec()),
+        }
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        match &self.buffer {
+            Buffer::Owned(bytes) => bytes,
+            Buffer::Shared(bytes) => bytes,
+        }
+    }
+
+    #[inline]
+    pub(super) fn key(&self) -> &[u8] {
+        &self.bytes()[..self.key_bytes]
+    }
+
+    #[inline]
+    pub(super) fn value(&self) -> &[u8] {
+        &self.bytes()[self.key_bytes..self.length]
+    }
+
+    /// Sets the value and increments the version. Reuses the previous allocation unless a snapshot
+    /// shares it or it is much too large, so a put on an existing key usually does not allocate.
+    #[inline]
+    pub(super) fn set(&mut self, value: &[u8]) {
+        let (start, length) = (self.key_bytes, self.key_bytes + value.len());
+        (self.version, self.length) = (self.version.next(), length);
+        let is_short = value.len() < SHARED_BYTES_MIN;
+        match &mut self.buffer {
+            Buffer::Owned(bytes) if is_short => {
+                bytes.truncate(start);
+                return bytes.extend_from_slice(value);
+            }
+            Buffer::Shared(bytes) if (bytes.len() / 2..=bytes.len()).contains(&length) => {
+                if let Some(bytes) = Arc::get_mut(bytes) {
+                    return bytes[start..length].copy_from_slice(value);
+                }
+            }
+            Buffer::Owned(_) | Buffer::Shared(_) => {}
+        }
+        self.buffer = if is_short {
+            Buffer::Owned([self.key(), value].concat())
+        } else {
+            // Collecting allocates once. Converting a vector would allocate and copy twice.
+            let mut shared: Arc<[u8]> = iter::repeat_n(0, length).collect();
+            let bytes = Arc::make_mut(&mut shared);
+            bytes[..start].copy_from_slice(self.key());
+            bytes[start..].copy_from_slice(value);
+            Buffer::Shared(shared)
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec;
+
+    /// Otherwise a million keys that each once held 1 MiB would take a terabyte.
+    #[test]
+    fn a_shorter_value_gives_memory_back() {
+        let mut entry = Entry::new(b"key");
+        let mut capacity = |bytes| {
+            let value = vec![bytes as u8; bytes];
+            entry.set(&value);
+            assert_eq!((entry.key(), entry.value()), (&b"key"[..], &value[..]));
+            entry.bytes().len() - 3
+        };
+        assert_eq!(capacity(1 << 20), 1 << 20);
+        assert_eq!(capacity(600 << 10), 1 << 20, "the buffer is reused");
+        assert_eq!([5_000, 7, 100, 200].map(capacity), [5_000, 7, 100, 200]);
+    }
+
+    #[test]
+    fn the_copy_for_a_snapshot_shares_the_value_until_it_is_overwritten() {
+        let mut entry = Entry::new(b"key");
+        entry.set(&[1; 1024]);
+        let copy = entry.clone();
+        assert_eq!(copy.value().as_ptr(), entry.value().as_ptr());
+        entry.set(&[2; 1024]);
+        assert_eq!(
+            (copy.value(), entry.value()),
+            (&[1; 1024][..], &[2; 1024][..])
+        );
+    }
+}
