@@ -2,14 +2,15 @@
 //! real nodes can run it.
 
 use crate::{
-    Boot, Dependency, Epoch, Index, Invariants, Members, NodeId, Protocol, Timeouts,
+    Boot, Dependency, Epoch, Index, Invariants, Lsn, Members, NodeId, Protocol, RecoverError,
+    Timeouts,
     admission::{OwnDisk, Roster},
     contract::{
         atomic_commit::Unresolved,
         replicated_log::{History, LogView, SnapshotId},
     },
     fault::FaultKind,
-    log::Run,
+    log::{Eviction, Run},
     majority,
     service::Service,
 };
@@ -116,9 +117,38 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
+    /// The LSN and size of the newest record that holds the application's whole state. Reclaiming
+    /// the records before it is cheap, whereas later ones would have to be rewritten. None, the
+    /// default, if there is no such record.
+    fn checkpoint(&self) -> Option<(Lsn, usize)> {
+        None
+    }
+
     /// The entries of a replicated log that a record holds, for tools that look at a disk.
     fn entries(record: &Self::Record) -> Option<&Run> {
         let _ = record;
+        None
+    }
+
+    /// Like [`recover`](Protocol::recover), but the replicated log keeps only about `log_memory`
+    /// bytes of entries in memory, during recovery and afterwards. The driver must then serve the
+    /// reads that [`eviction`](Self::eviction) asks for. Default: there is no limit.
+    ///
+    /// # Errors
+    /// The same as [`recover`](Protocol::recover).
+    fn recover_within(
+        config: Self::Config,
+        boot: Boot,
+        records: impl IntoIterator<Item = (Lsn, Self::Record)>,
+        log_memory: usize,
+    ) -> Result<Self, RecoverError> {
+        let _ = log_memory;
+        Self::recover(config, boot, records)
+    }
+
+    /// The memory limit of its replicated log, and the entries that it needs from the disk. None,
+    /// the default, for a protocol that keeps its whole log in memory. Cheap.
+    fn eviction(&mut self) -> Option<&mut Eviction> {
         None
     }
 
@@ -146,7 +176,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         0
     }
 
-    /// Its log, as a new group may take it over when this one is lost. None where the contract keeps none.
+    /// Its log, as a new group may take it over when this one is lost. None where the contract keeps none,
+    /// or if entries have been [evicted](Self::eviction).
     fn history(&self) -> Option<History> {
         None
     }

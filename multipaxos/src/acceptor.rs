@@ -63,7 +63,7 @@ impl MultiPaxos {
                 run: run.clone(),
             });
             self.marks.wrote(lsn, last);
-            self.slots.put(ballot, run);
+            self.slots.put_written(ballot, run, lsn);
         } else {
             self.accept_late(ballot, &run, effects);
         }
@@ -85,7 +85,7 @@ impl MultiPaxos {
             run: rest.clone(),
         });
         self.marks.wrote(lsn, last);
-        self.slots.put(ballot, rest);
+        self.slots.put_written(ballot, rest, lsn);
     }
 
     /// One answer for consecutive slots of a batch.

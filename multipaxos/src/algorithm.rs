@@ -16,10 +16,11 @@ use alloc::{
 };
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm, Ballot, Boot, Contract, DiskId, Epoch, Index, Members, NodeId, Timeouts,
+    Algorithm, Ballot, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, RecoverError,
+    Timeouts,
     admission::{OwnDisk, Roster},
     contract::replicated_log::{Event, History, Member, Membership},
-    log::Run,
+    log::{Eviction, Run},
     service::{
         Churn,
         key_value::KeyValue,
@@ -249,6 +250,24 @@ impl Algorithm for MultiPaxos {
         }
     }
 
+    fn recover_within(
+        config: Config,
+        boot: Boot,
+        records: impl IntoIterator<Item = (Lsn, Record)>,
+        log_memory: usize,
+    ) -> Result<Self, RecoverError> {
+        let mut recovery = crate::recovery::Recovery::new(config, boot, log_memory);
+        for (lsn, record) in records {
+            recovery.replay(lsn, record)?;
+        }
+        Ok(recovery.finish())
+    }
+
+    #[inline]
+    fn eviction(&mut self) -> Option<&mut Eviction> {
+        Some(self.slots.eviction())
+    }
+
     fn membership(&self) -> Option<Index> {
         Some(self.group.newest().0).filter(|index| *index > Index::ZERO)
     }
@@ -283,6 +302,9 @@ impl Algorithm for MultiPaxos {
         for accepted in self.slots.runs() {
             if accepted.run.last() <= history.last() {
                 continue;
+            }
+            if accepted.run.is_evicted() {
+                return None;
             }
             if !history.follow_with(&accepted.run) {
                 break;

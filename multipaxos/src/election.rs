@@ -3,6 +3,7 @@
 
 use crate::{
     acceptor::answer,
+    deferred::Deferred,
     group::Configuration,
     leader::Leader,
     message::{Message, Page},
@@ -12,6 +13,14 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{Ballot, Early, Effects, Index, NodeId, Since, Time};
+
+/// Why an acceptor cannot report the slots that a candidate asks for.
+enum Unavailable {
+    /// A snapshot has taken their place [Lamport01 §3].
+    Trimmed,
+    /// They are being read back from the disk.
+    Evicted,
+}
 
 impl MultiPaxos {
     pub(crate) fn become_follower(&mut self, effects: &mut Effects<Self>) {
@@ -111,19 +120,37 @@ impl MultiPaxos {
             self.promise(ballot, effects);
         }
         let is_news = self.pulse.candidate_asks(ballot, after);
-        let overtakes = planted!(self.config.options, PromiseBeforeDisk);
-        let page = self.page(after);
-        let has_entries = page.as_ref().is_some_and(|page| !page.accepted.is_empty());
+        let after = if planted!(self.config.options, TrimmedSaysNothing) {
+            after.max(self.slots.base())
+        } else {
+            after
+        };
+        let has_entries = (self.slots.base()..self.slots.last()).contains(&after);
         if has_entries && !is_news && !self.pulse.answers_again() {
             // The candidate asks once a round, and the answer may be longer on its way than that.
             return;
         }
-        let message = match page {
-            Some(page) => Message::Promise {
+        self.send_promise(ballot, after, effects);
+    }
+
+    /// Sends the candidate of the promised `ballot` the entries accepted after `after`.
+    pub(crate) fn send_promise(
+        &mut self,
+        ballot: Ballot,
+        after: Index,
+        effects: &mut Effects<Self>,
+    ) {
+        let from = ballot.node;
+        let overtakes = planted!(self.config.options, PromiseBeforeDisk);
+        let message = match self.page(after) {
+            Ok(page) => Message::Promise {
                 ballot,
                 page: Box::new(page),
             },
-            None => {
+            Err(Unavailable::Evicted) => {
+                return self.defer(from, Deferred::Promise { ballot, after });
+            }
+            Err(Unavailable::Trimmed) => {
                 let Some(through) = self.send_snapshot(from, effects) else {
                     return;
                 };
@@ -133,33 +160,30 @@ impl MultiPaxos {
         answer(from, message, overtakes, effects);
     }
 
-    /// What was accepted after `after`, as much as one message may carry; none when it is no longer
-    /// here [Lamport01 §3: the snapshot takes its place].
-    fn page(&self, after: Index) -> Option<Page> {
-        let after = if planted!(self.config.options, TrimmedSaysNothing) {
-            after.max(self.slots.base())
-        } else {
-            after
-        };
+    /// The entries accepted after `after`, as many as one message may carry.
+    fn page(&mut self, after: Index) -> Result<Page, Unavailable> {
         if after < self.slots.base() {
-            return None;
+            return Err(Unavailable::Trimmed);
         }
         let mut accepted = Vec::new();
-        let (mut bytes, mut through, mut last) = (0, after, true);
-        self.slots
-            .each(after.next(), self.slots.last(), |ballot, run| {
-                let room = self.config.options.append_bytes_max.saturating_sub(bytes);
-                if !last || !accepted.is_empty() && run.payload_bytes() > room {
-                    last = false;
-                    return;
-                }
-                let part = run.beginning(room);
-                last = part.count() == run.count();
-                bytes += part.payload_bytes();
-                through = part.last();
-                accepted.push((ballot, part));
-            });
-        Some(Page {
+        let (mut room, mut through) = (self.config.options.append_bytes_max, after);
+        while let Some((ballot, Some(run))) = self.slots.read_after(through, room)
+            && (accepted.is_empty() || run.payload_bytes() <= room)
+        {
+            let part = run.beginning(room);
+            let is_whole = part.count() == run.count();
+            room = room.saturating_sub(part.payload_bytes());
+            through = part.last();
+            accepted.push((ballot, part));
+            if !is_whole {
+                break;
+            }
+        }
+        let last = through >= self.slots.last();
+        if accepted.is_empty() && !last {
+            return Err(Unavailable::Evicted);
+        }
+        Ok(Page {
             after,
             through,
             last,
@@ -280,7 +304,7 @@ impl MultiPaxos {
         }
     }
 
-    fn take_office_if_elected(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn take_office_if_elected(&mut self, effects: &mut Effects<Self>) {
         let node = self.config.node;
         let own = self.since.is_durable().then_some(node);
         let Role::Candidate(promises) = &mut self.role else {
@@ -290,10 +314,16 @@ impl MultiPaxos {
         if own.is_none() || !promises.are_enough(&self.group, own) {
             return;
         }
-        let (first, last) = (self.chosen.next(), self.slots.last());
-        self.slots.each(first, last, |ballot, run| {
-            promises.highest.put_higher(ballot, run);
-        });
+        // The candidate's own acceptor is part of the quorum, so all its unchosen slots count.
+        let mut merged = self.chosen.max(promises.own_merged.unwrap_or_default());
+        while let Some((ballot, run)) = self.slots.read_after(merged, usize::MAX) {
+            let Some(run) = run else {
+                *promises.own_merged = Some(merged);
+                return;
+            };
+            promises.highest.put_higher(ballot, &run);
+            merged = run.last();
+        }
         let none = Promises::new(self.chosen, Ballot::ZERO);
         let promises = core::mem::replace(promises, Box::new(none));
         let leader = Leader::new(promises, self.chosen, effects.durable());

@@ -274,7 +274,7 @@ impl MultiPaxos {
             leader.change = run.last();
             self.own_change = run.last();
         }
-        self.slots.put(ballot, run);
+        self.slots.put_written(ballot, run, lsn);
     }
 
     #[inline]

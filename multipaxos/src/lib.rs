@@ -83,11 +83,12 @@
 //!   [`Options::clock_drift_percent`]. The next leader waits for the leases to expire, unless
 //!   leadership was transferred to it.
 //! - Byzantine faults are not tolerated: a member that lies can break agreement.
-//! - Memory holds all slots after the latest snapshot, plus some that it covers (at a leader, at
+//! - The log holds all slots after the latest snapshot, plus some that it covers (at a leader, at
 //!   most [`Options::keep_bytes`] of those). Proposals are rejected beyond
 //!   [`Options::unchosen_bytes_max`]. While a snapshot is being sent to another node, the slots
 //!   after it are retained too, up to the largest of four times `keep_bytes`, the size of the
-//!   snapshot, and 16 MiB.
+//!   snapshot, and 16 MiB. They stay in memory unless the driver
+//!   [sets a limit](consensus_core::Algorithm::recover_within), as the runtime does.
 //!
 //! # Quiescence
 //!
@@ -199,6 +200,7 @@ mod acceptor;
 mod agreed;
 mod algorithm;
 mod config;
+mod deferred;
 mod election;
 mod group;
 mod heartbeat;

@@ -6,8 +6,8 @@ use crate::{
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use consensus_core::{
-    Ballot, Boot, Effects, IgnoredInEq, Index, Input, Lsn, NodeId, Protocol, RecoverError, Since,
-    Time,
+    Algorithm as _, Ballot, Boot, Effects, IgnoredInEq, Index, Input, Lsn, NodeId, Protocol,
+    RecoverError, Since, Time,
     admission::OwnDisk,
     contract::replicated_log::{Event, Manifest, Request},
 };
@@ -79,6 +79,7 @@ pub struct MultiPaxos {
     /// The last slot that a peer knows as chosen and this node does not, and that peer.
     pub(crate) ahead: (Index, NodeId),
     pub(crate) catch_up: crate::replica::CatchUp,
+    pub(crate) deferred: Vec<(NodeId, crate::deferred::Deferred)>,
     /// Slots accepted in this batch that are not acknowledged to the leader yet.
     pub(crate) acknowledge: Option<(Index, Index)>,
     /// The lease that this node has granted last, if it has not promised another ballot since.
@@ -115,11 +116,7 @@ impl Protocol for MultiPaxos {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
-        let mut recovery = crate::recovery::Recovery::new(config, boot);
-        for (lsn, record) in records {
-            recovery.replay(lsn, record)?;
-        }
-        Ok(recovery.finish())
+        Self::recover_within(config, boot, records, usize::MAX)
     }
 
     // Into the driver, which knows what kind of input it has, and so neither builds the enum nor takes it apart.
@@ -139,6 +136,8 @@ impl Protocol for MultiPaxos {
 
     #[inline]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
+        self.slots.eviction().begin_flush();
+        self.resume_deferred(effects);
         match &self.role {
             Role::Leader(_) => self.flush_leader(now, effects),
             Role::Follower | Role::Candidate(_) => self.flush_acceptor(effects),
@@ -149,6 +148,13 @@ impl Protocol for MultiPaxos {
         }
         self.tell_leader(effects);
         self.slots.free_some();
+        // A leader's unchosen entries have their own limit. A follower that is catching up accepts
+        // any number of slots beyond the gap.
+        let evictable = match self.role {
+            Role::Leader(_) => self.chosen,
+            _ => self.slots.last(),
+        };
+        self.slots.evict(evictable, effects.durable());
     }
 
     fn may_rest(&mut self, after: u8) {

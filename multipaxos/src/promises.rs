@@ -6,7 +6,7 @@ use crate::{
     slots::Slots,
 };
 use alloc::vec::Vec;
-use consensus_core::{Ballot, Epoch, Index, NodeId};
+use consensus_core::{Ballot, Epoch, IgnoredInEq, Index, NodeId};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct AcceptorPromise {
@@ -27,6 +27,8 @@ pub(crate) struct Promises {
     pub(crate) highest: Slots,
     /// The highest ballot reported so far. Used only by a planted bug.
     best: Ballot,
+    /// While the candidate's own slots are being read back: those up to here are in `highest`.
+    pub(crate) own_merged: IgnoredInEq<Option<Index>>,
 }
 
 impl Promises {
@@ -37,6 +39,7 @@ impl Promises {
             released,
             highest: Slots::after(chosen, Epoch::ZERO),
             best: Ballot::ZERO,
+            own_merged: IgnoredInEq(None),
         }
     }
 

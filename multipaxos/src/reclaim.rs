@@ -11,6 +11,9 @@ use consensus_core::{Ballot, Effects, Index, Lsn};
 
 /// Approximate distance between two marks, in slots.
 const MARK_INTERVAL: u64 = 64;
+/// A log on disk may be far larger than memory. At this many marks, adjacent ones are merged, which
+/// only makes the WAL keep some records longer.
+const MARKS_MAX: usize = 1 << 15;
 
 /// The WAL positions of slots, used only by [`MultiPaxos::on_reclaim`]. Excluded from comparisons,
 /// because nodes that differ only in absolute positions are equivalent.
@@ -37,6 +40,12 @@ impl Marks {
             _ => {
                 self.opened = last;
                 self.slots.push_back((lsn, last));
+                if self.slots.len() > MARKS_MAX {
+                    let pairs = self.slots.make_contiguous().chunks(2);
+                    self.slots = pairs
+                        .map(|pair| (pair[0].0, pair[pair.len() - 1].1))
+                        .collect();
+                }
             }
         }
     }
@@ -103,6 +112,21 @@ mod tests {
                 "{slots} slots a record: {oldest:?}"
             );
             assert_eq!(marks.oldest(Index(2_000 * slots)), None);
+        }
+    }
+
+    #[test]
+    fn a_very_long_log_has_few_marks_and_releases_nothing_that_it_needs() {
+        let (mut marks, records) = (Marks::default(), 3 * MARKS_MAX as u64);
+        for record in 1..=records {
+            marks.wrote(Lsn(record), Index(record * 100));
+        }
+        assert!(marks.slots.len() <= MARKS_MAX);
+        for base in 1..records {
+            let oldest = marks
+                .oldest(Index(base * 100))
+                .expect("later slots are left");
+            assert!(oldest.0 <= base + 1 && oldest.0 + 32 > base);
         }
     }
 

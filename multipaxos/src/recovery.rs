@@ -12,7 +12,8 @@ use crate::{
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use consensus_core::{
     Ballot, Boot, IgnoredInEq, Index, Lsn, NodeId, RecoverError, Since,
-    contract::replicated_log::Manifest, log::Run,
+    contract::replicated_log::Manifest,
+    log::{Eviction, Run},
 };
 
 /// A node while its records are read.
@@ -34,21 +35,23 @@ pub(crate) struct Recovery {
 
 /// What a record says about chosen entries.
 enum Known {
-    /// These are chosen.
-    Learned(Run),
+    /// These entries, which are in that record, are chosen.
+    Learned(Run, Lsn),
     /// Everything up to here is chosen as it stands.
     Chosen(Index),
 }
 
 impl Recovery {
-    pub(crate) fn new(config: Config, boot: Boot) -> Self {
+    pub(crate) fn new(config: Config, boot: Boot, log_memory: usize) -> Self {
+        let mut slots = Slots::default();
+        slots.eviction().set_bytes_max(log_memory);
         Self {
             config,
             boot,
             promised: Ballot::ZERO,
             since: Lsn::ZERO,
             newest: Lsn::ZERO,
-            slots: Slots::default(),
+            slots,
             chosen: Index::ZERO,
             early: Vec::new(),
             early_through: Index::ZERO,
@@ -69,13 +72,14 @@ impl Recovery {
             Record::Accepted { ballot, run } => {
                 self.promise(lsn, ballot)?;
                 self.forget_from(run.first());
-                self.put(ballot, &run);
+                self.put(ballot, &run, lsn);
             }
-            Record::Kept { ballot, run } => self.put(ballot, &run),
-            Record::Learned { run } => self.note_chosen(Known::Learned(run)),
+            Record::Kept { ballot, run } => self.put(ballot, &run, lsn),
+            Record::Learned { run } => self.note_chosen(Known::Learned(run, lsn)),
             Record::Chosen { through } => self.note_chosen(Known::Chosen(through)),
             Record::Snapshot { manifest } => self.restore(manifest),
         }
+        self.slots.evict(self.slots.last(), lsn);
         Ok(())
     }
 
@@ -95,20 +99,27 @@ impl Recovery {
     fn note_chosen(&mut self, known: Known) {
         let next = self.chosen.next();
         let follows = match &known {
-            Known::Learned(run) => run.first() <= next,
+            Known::Learned(run, _) => run.first() <= next,
             Known::Chosen(through) => *through <= self.slots.filled_through(next, *through),
         };
         match known {
             known if !follows || !self.early.is_empty() => {
                 let last = match &known {
-                    Known::Learned(run) => run.last(),
+                    Known::Learned(run, _) => run.last(),
                     Known::Chosen(through) => *through,
                 };
                 self.early_through = self.early_through.max(last);
-                self.early.push(known);
+                // Any number of records may come before the snapshot's, so keep no payloads.
+                let is_limited = self.slots.eviction().bytes_max() < usize::MAX;
+                self.early.push(match known {
+                    Known::Learned(run, lsn) if is_limited => {
+                        Known::Learned(Eviction::placeholder_for(run, lsn), lsn)
+                    }
+                    known => known,
+                });
             }
-            Known::Learned(run) => {
-                self.put(run.epoch().ballot(), &run);
+            Known::Learned(run, lsn) => {
+                self.put(run.epoch().ballot(), &run, lsn);
                 self.chosen = self.chosen.max(run.last());
             }
             Known::Chosen(through) => self.chosen = self.chosen.max(through),
@@ -126,7 +137,7 @@ impl Recovery {
             return;
         }
         self.early.retain_mut(|known| match known {
-            Known::Learned(run) => match run.cut(run.first()..first) {
+            Known::Learned(run, _) => match run.cut(run.first()..first) {
                 Some(before) => {
                     *run = before;
                     true
@@ -141,9 +152,9 @@ impl Recovery {
     }
 
     /// What is chosen stays.
-    fn put(&mut self, ballot: Ballot, run: &Run) {
+    fn put(&mut self, ballot: Ballot, run: &Run, lsn: Lsn) {
         if let Some(rest) = run.cut(self.chosen.next()..run.last().next()) {
-            self.slots.put(ballot, rest);
+            self.slots.put_written(ballot, rest, lsn);
         }
     }
 
@@ -205,6 +216,7 @@ impl Recovery {
             leader_chosen: Index::ZERO,
             ahead: (Index::ZERO, NodeId(0)),
             catch_up: crate::replica::CatchUp::new(),
+            deferred: Vec::new(),
             acknowledge: None,
             grant: None,
             since: Since::new(self.since, self.newest),

@@ -1,6 +1,7 @@
 //! The replica role: delivers chosen entries in order, and fetches the missing ones.
 
 use crate::{
+    deferred::Deferred,
     message::Message,
     node::{MultiPaxos, Role},
     record::Record,
@@ -44,10 +45,10 @@ impl MultiPaxos {
         if self.told >= self.chosen {
             return;
         }
-        self.slots.each(self.told.next(), self.chosen, |_, run| {
-            effects.emit_early(Event::Committed(run.clone()), Early::QuorumHolds);
+        // Stops at an evicted entry. The driver reads it back when the application has capacity.
+        self.told = self.slots.deliver(self.told.next(), self.chosen, |run| {
+            effects.emit_early(Event::Committed(run), Early::QuorumHolds);
         });
-        self.told = self.chosen;
         if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_EVERY {
             self.record_chosen(effects);
         }
@@ -142,6 +143,8 @@ impl MultiPaxos {
         if !runs.is_empty() {
             let chosen = self.chosen;
             effects.send(from, Message::Learn { runs, chosen });
+        } else if next <= end {
+            self.defer(from, Deferred::Fetch { after, through });
         }
     }
 
@@ -183,7 +186,7 @@ impl MultiPaxos {
         let last = run.last();
         let lsn = effects.persist_lazily(Record::Learned { run: run.clone() });
         self.marks.wrote(lsn, last);
-        self.slots.put(run.epoch().ballot(), run);
+        self.slots.put_written(run.epoch().ballot(), run, lsn);
         self.chosen_recorded = last;
         self.advance_to(last);
     }

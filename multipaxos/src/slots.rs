@@ -2,9 +2,9 @@
 
 use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{
-    Ballot, Epoch, Index,
+    Ballot, Epoch, Index, Lsn,
     contract::replicated_log::Membership,
-    log::{Commands, EntryKind, Place, Run, Spent},
+    log::{Commands, EntryKind, Evictable, Eviction, Place, Run, Spent},
 };
 use core::hash::{Hash, Hasher};
 
@@ -14,10 +14,31 @@ pub(crate) struct Accepted {
     /// The ballot under which they were last accepted.
     pub(crate) ballot: Ballot,
     pub(crate) run: Run,
+    /// The record that holds the entries.
+    lsn: Lsn,
+}
+
+impl Evictable for Accepted {
+    #[inline]
+    fn run(&self) -> &Run {
+        &self.run
+    }
+
+    fn lsn(&self) -> Lsn {
+        self.lsn
+    }
+
+    fn can_merge(&self, next: &Self) -> bool {
+        self.ballot == next.ballot
+    }
+
+    fn set_run(&mut self, run: Run) {
+        self.run = run;
+    }
 }
 
 /// All entries accepted after the latest snapshot. Equality ignores how entries are split into
-/// runs.
+/// runs, and the payloads of evicted entries.
 ///
 /// Invariant: the runs are in slot order, do not overlap, and lie after `base`.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +52,7 @@ pub(crate) struct Slots {
     /// An upper bound on the slots that hold membership entries.
     last_membership: Index,
     spent: Spent<Accepted>,
+    eviction: Eviction,
 }
 
 impl Slots {
@@ -43,6 +65,7 @@ impl Slots {
             bytes: 0,
             last_membership: base,
             spent: Spent::new(),
+            eviction: Eviction::new(usize::MAX),
         }
     }
 
@@ -61,6 +84,23 @@ impl Slots {
     #[inline]
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The payload bytes that are in memory.
+    pub(crate) const fn resident_bytes(&self) -> usize {
+        self.bytes - self.eviction.evicted_bytes()
+    }
+
+    #[inline]
+    pub(crate) const fn eviction(&mut self) -> &mut Eviction {
+        &mut self.eviction
+    }
+
+    /// Enforces the memory limit: see [`Eviction::enforce`].
+    #[inline]
+    pub(crate) fn evict(&mut self, through: Index, durable: Lsn) {
+        self.eviction
+            .enforce(&mut self.runs, self.bytes, through, durable);
     }
 
     pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &Accepted> + '_ {
@@ -126,24 +166,31 @@ impl Slots {
         self.at(index).map(|accepted| accepted.run.epoch())
     }
 
-    /// Stores entries in their slots, overwriting any previous values.
-    #[inline]
+    /// Like [`put_written`](Self::put_written), for entries that have no record on this node and so
+    /// are never evicted.
     pub(crate) fn put(&mut self, ballot: Ballot, run: Run) {
+        self.put_written(ballot, run, Lsn(u64::MAX));
+    }
+
+    /// Stores the entries of record `lsn` in their slots, overwriting any previous values.
+    #[inline]
+    pub(crate) fn put_written(&mut self, ballot: Ballot, run: Run, lsn: Lsn) {
         if run.kind() == EntryKind::Membership {
             self.last_membership = self.last_membership.max(run.last());
         }
         if run.first() > self.last {
             self.last = run.last();
             self.bytes += run.payload_bytes();
-            self.runs.push_back(Accepted { ballot, run });
+            self.eviction.added(&run);
+            self.runs.push_back(Accepted { ballot, run, lsn });
             self.spent.make_way();
         } else {
-            self.replace(ballot, run);
+            self.replace(ballot, run, lsn);
         }
     }
 
     #[cold]
-    fn replace(&mut self, ballot: Ballot, run: Run) {
+    fn replace(&mut self, ballot: Ballot, run: Run, lsn: Lsn) {
         let (first, last) = (run.first(), run.last());
         let start = self.position(first);
         self.last = self.last.max(last);
@@ -153,18 +200,15 @@ impl Slots {
             && old.run.first() <= last
         {
             self.bytes -= old.run.payload_bytes();
+            self.eviction.removed(&old.run);
             kept.push(old.clone());
             end += 1;
         }
         let mut parts = Vec::new();
-        let piece = |old: &Accepted, from, to| {
-            old.run.cut(from..to).map(|run| Accepted {
-                ballot: old.ballot,
-                run,
-            })
-        };
+        let piece =
+            |old: &Accepted, from, to| old.run.cut(from..to).map(|run| Accepted { run, ..*old });
         parts.extend(kept.first().and_then(|old| piece(old, Index::ZERO, first)));
-        parts.push(Accepted { ballot, run });
+        parts.push(Accepted { ballot, run, lsn });
         parts.extend(
             kept.last()
                 .and_then(|old| piece(old, last.next(), old.run.last().next())),
@@ -172,6 +216,7 @@ impl Slots {
         self.bytes += parts.iter().map(|p| p.run.payload_bytes()).sum::<usize>();
         self.runs.drain(start..end);
         for (offset, part) in parts.into_iter().enumerate() {
+            self.eviction.added(&part.run);
             self.runs.insert(start + offset, part);
         }
     }
@@ -237,10 +282,11 @@ impl Slots {
         next.previous().min(limit.max(first.previous()))
     }
 
-    /// Calls `f` for each run in `from..=to`, trimmed to that range.
+    /// Calls `f` for each run in `from..=to`, trimmed to that range. An evicted run has no
+    /// payloads.
     #[inline]
     pub(crate) fn each(&self, from: Index, to: Index, mut f: impl FnMut(Ballot, &Run)) {
-        if let Some(Accepted { ballot, run }) = self.runs.back()
+        if let Some(Accepted { ballot, run, .. }) = self.runs.back()
             && run.first() == from
             && run.last() == to
         {
@@ -249,7 +295,7 @@ impl Slots {
         if from > to {
             return;
         }
-        for Accepted { ballot, run } in self.runs.range(self.position(from)..) {
+        for Accepted { ballot, run, .. } in self.runs.range(self.position(from)..) {
             if run.first() > to {
                 break;
             }
@@ -259,6 +305,42 @@ impl Slots {
                 f(*ballot, &part);
             }
         }
+    }
+
+    /// Passes the entries `from..=to` to `deliver`, up to the first that must be read back. Returns
+    /// the last slot delivered, or the one before `from`.
+    #[inline]
+    pub(crate) fn deliver(
+        &mut self,
+        from: Index,
+        to: Index,
+        mut deliver: impl FnMut(Run),
+    ) -> Index {
+        if self.eviction.reaches(from) {
+            return self.eviction.deliver(&self.runs, (from, to), deliver);
+        }
+        self.each(from, to, |_, run| deliver(run.clone()));
+        to
+    }
+
+    /// The first run that has entries after slot `after`, without the earlier ones, and its ballot.
+    /// The run is `None` until it has been read back; it then has at most `evicted_bytes_max` of
+    /// payload, but at least one entry.
+    pub(crate) fn read_after(
+        &mut self,
+        after: Index,
+        evicted_bytes_max: usize,
+    ) -> Option<(Ballot, Option<Run>)> {
+        let Accepted { ballot, run, .. } = self.runs.get(self.position(after.next()))?;
+        let from = run.first().max(after.next());
+        let bytes_max = match run.is_evicted() {
+            true => evicted_bytes_max,
+            false => usize::MAX,
+        };
+        Some((
+            *ballot,
+            self.eviction.read(run, from, run.last(), bytes_max),
+        ))
     }
 
     /// Calls `f` for each membership entry in `from..=to`.
@@ -288,14 +370,15 @@ impl Slots {
     }
 
     /// Collects contiguous entries of `from..=to` for sending: at most `bytes_max` of payload, but
-    /// at least one entry. `None` if slot `from` is empty. Merges small runs of the same epoch, so
-    /// that catching up does not cost one message per run.
+    /// at least one entry. `None` if slot `from` is empty, or until its entry has been read back.
+    /// Merges small runs of the same epoch, so that catching up does not cost one message per run.
     #[inline]
-    pub(crate) fn gather(&self, from: Index, to: Index, bytes_max: usize) -> Option<Run> {
+    pub(crate) fn gather(&mut self, from: Index, to: Index, bytes_max: usize) -> Option<Run> {
         if let Some(Accepted { run, .. }) = self.runs.back()
             && run.first() == from
             && run.last() <= to
             && run.payload_bytes() <= bytes_max
+            && !run.is_evicted()
         {
             return Some(run.clone());
         }
@@ -303,6 +386,11 @@ impl Slots {
         let first = self.runs.get(start)?.run.cut(from..to.next())?;
         if first.first() != from {
             return None;
+        }
+        if first.is_evicted() {
+            return self
+                .eviction
+                .read(&self.runs[start].run, from, to, bytes_max);
         }
         Some(self.merge(first.beginning(bytes_max), start + 1, to, bytes_max))
     }
@@ -316,6 +404,7 @@ impl Slots {
             let follows = run.first() == last.next() && run.last() <= to;
             last = run.last();
             follows
+                && !run.is_evicted()
                 && run.epoch() == first.epoch()
                 && run.kind() == EntryKind::Command
                 && first.kind() == EntryKind::Command
@@ -352,6 +441,8 @@ impl Slots {
         let covered = self
             .runs
             .partition_point(|accepted| accepted.run.last() <= through);
+        self.eviction
+            .remove_all(self.runs.range(..covered).map(Accepted::run));
         let bytes_of = |accepted: &Accepted| accepted.run.payload_bytes();
         self.bytes = self
             .spent
@@ -360,6 +451,8 @@ impl Slots {
             && let Some(rest) = run.cut(through.next()..run.last().next())
         {
             self.bytes -= run.payload_bytes() - rest.payload_bytes();
+            self.eviction.removed(run);
+            self.eviction.added(&rest);
             *run = rest;
         }
         (self.base, self.base_epoch) = (through, epoch);
@@ -367,7 +460,8 @@ impl Slots {
     }
 
     fn entries(&self) -> impl Iterator<Item = (Index, Ballot, Epoch, EntryKind, &[u8])> + '_ {
-        self.runs.iter().flat_map(|accepted| {
+        let resident = self.runs().filter(|accepted| !accepted.run.is_evicted());
+        resident.flat_map(|accepted| {
             let run = &accepted.run;
             run.iter().enumerate().map(move |(offset, entry)| {
                 let index = Index(run.first().0 + offset as u64);

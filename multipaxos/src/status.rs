@@ -109,7 +109,7 @@ impl Status {
             chosen: node.chosen,
             told: node.told,
             base: node.slots.base(),
-            log_bytes: node.slots.bytes(),
+            log_bytes: node.slots.resident_bytes(),
             peers,
         }
     }

@@ -9,10 +9,11 @@ use crate::{
 use alloc::{boxed::Box, string::String, string::ToString, vec, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm, Boot, Contract, DiskId, Epoch, Index, Members, NodeId, Protocol, Timeouts,
+    Algorithm, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, Protocol, RecoverError,
+    Timeouts,
     admission::{OwnDisk, Roster},
     contract::replicated_log::{Event, History, LogView, Member, Membership, SnapshotId},
-    log::Run,
+    log::{Eviction, Run},
     majority,
     service::{
         Churn,
@@ -317,6 +318,24 @@ impl Algorithm for Raft {
         }
     }
 
+    fn recover_within(
+        config: Config,
+        boot: Boot,
+        records: impl IntoIterator<Item = (Lsn, Record)>,
+        log_memory: usize,
+    ) -> Result<Self, RecoverError> {
+        let mut recovery = crate::recovery::Recovery::new(config, boot, log_memory);
+        for (lsn, record) in records {
+            recovery.replay(lsn, record)?;
+        }
+        recovery.finish()
+    }
+
+    #[inline]
+    fn eviction(&mut self) -> Option<&mut Eviction> {
+        Some(self.log.eviction())
+    }
+
     fn membership(&self) -> Option<Index> {
         Some(self.members.newest().0).filter(|index| *index > Index::ZERO)
     }
@@ -351,6 +370,9 @@ impl Algorithm for Raft {
         let snapshot = self.members.snapshot().cloned();
         let mut history = snapshot.map_or_else(History::default, History::of_snapshot);
         for run in self.log.runs() {
+            if run.is_evicted() {
+                return None;
+            }
             history.follow_with(run);
         }
         history.accepted = self.log.last_epoch();

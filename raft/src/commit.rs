@@ -77,10 +77,10 @@ impl Raft {
         if self.told >= self.commit {
             return;
         }
-        self.log.each(self.told.next(), self.commit, |run| {
-            effects.emit_early(Event::Committed(run.clone()), Early::QuorumHolds);
+        // Stops at an evicted entry. The driver reads it back when the application has capacity.
+        self.told = self.log.deliver(self.told.next(), self.commit, |run| {
+            effects.emit_early(Event::Committed(run), Early::QuorumHolds);
         });
-        self.told = self.commit;
         if self.commit.0 - self.commit_recorded.0 >= 4096 {
             self.commit_recorded = self.commit;
             effects.persist_lazily(Record::Commit { index: self.commit });

@@ -47,9 +47,10 @@
 //! majority that stays connected for longer than an election timeout. Reads are linearizable at
 //! every node: a non-leader asks the leader which index it must apply first.
 //!
-//! All entries after the latest snapshot are kept in memory. An application that never reports
-//! [`SnapshotTaken`](consensus_core::contract::replicated_log::Request::SnapshotTaken) runs out of
-//! memory.
+//! The log keeps all entries after the latest
+//! [snapshot](consensus_core::contract::replicated_log::Request::SnapshotTaken). They stay in
+//! memory unless the driver [sets a limit](consensus_core::Algorithm::recover_within), as the
+//! runtime does.
 //!
 //! # Changing members
 //!

@@ -10,8 +10,8 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{
-    Boot, Effects, Epoch, IgnoredInEq, Index, Input, Joint, Lsn, NodeId, Protocol, RecoverError,
-    Since, Time, Token, Unsynced,
+    Algorithm as _, Boot, Effects, Epoch, IgnoredInEq, Index, Input, Joint, Lsn, NodeId, Protocol,
+    RecoverError, Since, Time, Token, Unsynced,
     admission::OwnDisk,
     contract::replicated_log::{Event, Request},
     log::{Commands, Tail},
@@ -170,11 +170,7 @@ impl Protocol for Raft {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
-        let mut recovery = crate::recovery::Recovery::new(config, boot);
-        for (lsn, record) in records {
-            recovery.replay(lsn, record)?;
-        }
-        recovery.finish()
+        Self::recover_within(config, boot, records, usize::MAX)
     }
 
     // Into the driver, which knows what kind of input it has, and so neither builds the enum nor takes it apart.
@@ -200,6 +196,7 @@ impl Protocol for Raft {
 
     #[inline]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
+        self.log.eviction().begin_flush();
         match &self.role {
             Role::Leader(_) => self.flush_leader(now, effects),
             Role::Follower => self.flush_follower(effects),
@@ -209,6 +206,12 @@ impl Protocol for Raft {
         self.tell_leader(effects);
         self.forward_reads(effects);
         self.log.free_some();
+        // A leader needs the exact sizes of uncommitted entries, which have their own limit.
+        let evictable = match self.role {
+            Role::Leader(_) => self.commit,
+            _ => self.log.last(),
+        };
+        self.log.evict(evictable, effects.durable());
     }
 
     fn may_rest(&mut self, after: u8) {
@@ -233,7 +236,7 @@ impl Protocol for Raft {
             commit: self.commit,
             told: self.told,
             base: self.log.base(),
-            log_bytes: self.log.bytes(),
+            log_bytes: self.log.resident_bytes(),
             peers: progress,
         }
     }

@@ -11,6 +11,9 @@ use consensus_core::{Effects, Index, Lsn};
 
 /// Minimum distance between two marks, in entries.
 const MARK_INTERVAL: u64 = 64;
+/// A log on disk may be far larger than memory. At this many marks, every second one is dropped,
+/// which only makes the WAL keep some records longer.
+const MARKS_MAX: usize = 1 << 15;
 
 /// The WAL positions of live state, used only by [`Raft::on_reclaim`]. Excluded from comparisons,
 /// because nodes that differ only in absolute positions are equivalent.
@@ -39,6 +42,9 @@ impl Marks {
             .is_none_or(|(_, mark)| mark.0 + MARK_INTERVAL <= first.0)
         {
             self.entries.push_back((lsn, first));
+            if self.entries.len() > MARKS_MAX {
+                self.entries = self.entries.iter().copied().step_by(2).collect();
+            }
         }
     }
 

@@ -35,7 +35,9 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn new(config: Config, boot: Boot) -> Self {
+    pub(crate) fn new(config: Config, boot: Boot, log_memory: usize) -> Self {
+        let mut log = Tail::default();
+        log.eviction().set_bytes_max(log_memory);
         let members = Configurations::new(config.members.clone());
         Self {
             config,
@@ -44,7 +46,7 @@ impl Recovery {
             vote: None,
             since: Lsn::ZERO,
             newest: Lsn::ZERO,
-            log: Tail::default(),
+            log,
             provisional: false,
             snapshot: None,
             commit: Index::ZERO,
@@ -73,7 +75,8 @@ impl Recovery {
                 self.members.truncate(run.first());
                 self.members.appended(&run);
                 self.marks.appended(lsn, run.first());
-                self.log.append(run);
+                self.log.append_written(run, lsn);
+                self.log.evict(self.log.last(), lsn);
             }
             Record::Commit { index } => self.commit = self.commit.max(index),
             Record::Snapshot { manifest } => {
@@ -83,7 +86,7 @@ impl Recovery {
                 if self.log.epoch(manifest.index) == Some(manifest.epoch) {
                     self.log.compact(manifest.index);
                 } else if manifest.index > self.log.base() {
-                    self.log = Tail::after(manifest.index, manifest.epoch);
+                    self.log.reset(manifest.index, manifest.epoch);
                     // Memberships in the entries that are gone no longer count.
                     self.members.truncate(Index::ZERO);
                 }
@@ -102,7 +105,7 @@ impl Recovery {
         let before = run.first().previous();
         if before > self.log.last() || (self.provisional && before < self.log.base()) {
             self.provisional = before > Index::ZERO;
-            self.log = Tail::after(before, run.previous());
+            self.log.reset(before, run.previous());
             self.members.truncate(Index::ZERO);
             // The gap may have held only entries that this run overwrites.
             if self.snapshot.as_ref().is_some_and(|it| it.index == before) {

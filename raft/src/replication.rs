@@ -71,7 +71,7 @@ impl Raft {
         if planted!(self.config, OwnAckBeforeSync) {
             (leader.own, leader.moved) = (run.last(), true);
         }
-        self.log.append(run);
+        self.log.append_written(run, lsn);
     }
 
     #[inline]
@@ -133,11 +133,13 @@ impl Raft {
             if let Some(entry) = progress.again.take() {
                 // By log matching, if this entry matches then so do all earlier ones
                 // [Ongaro14 §3.5].
-                match self.log.gather(entry, 1) {
+                match self.log.read(entry, 1) {
                     Some(run) => {
                         let message = Message::Append { term, run, commit };
                         effects.send_early(progress.peer, message, why);
                     }
+                    // The entry is being read back.
+                    None if entry > self.log.base() => progress.again = Some(entry),
                     None => {
                         crate::snapshot::send_snapshot(snapshots, progress, term, why, effects);
                     }
@@ -149,13 +151,12 @@ impl Raft {
                     break;
                 }
                 let append_max = self.config.append_bytes_max.min(bytes_max);
-                let run = if progress.next > self.log.base() {
-                    self.log.gather(progress.next, append_max)
-                } else {
-                    None
-                };
-                let Some(run) = run else {
+                if progress.next <= self.log.base() {
                     crate::snapshot::send_snapshot(snapshots, progress, term, why, effects);
+                    break;
+                }
+                let Some(run) = self.log.read(progress.next, append_max) else {
+                    // The entries are being read back, and another flush follows.
                     break;
                 };
                 progress.sent(run.last(), run.payload_bytes());
@@ -372,7 +373,7 @@ impl Raft {
             if run.kind() == EntryKind::Membership {
                 self.membership_appended(&run, effects);
             }
-            self.log.append(run);
+            self.log.append_written(run, lsn);
         } else {
             self.reconcile(run, effects);
         }
@@ -402,7 +403,7 @@ impl Raft {
         if rest.kind() == EntryKind::Membership {
             self.membership_appended(&rest, effects);
         }
-        self.log.append(rest);
+        self.log.append_written(rest, lsn);
     }
 
     #[inline]

@@ -11,7 +11,6 @@ use alloc::boxed::Box;
 use consensus_core::{
     Early, Effects, Index, NodeId,
     contract::replicated_log::{Event, Manifest, SnapshotId},
-    log::Tail,
 };
 
 /// A log this short is always kept for a node that is sent a snapshot.
@@ -109,7 +108,7 @@ impl Raft {
         };
         let followers = leader.progress.iter();
         let needed = followers.filter_map(|progress| progress.needs_log_after(rounds));
-        // The log is held in memory, so what is kept for a transfer has a bound. Once entries after the snapshot are gone,
+        // The log that is kept for a transfer has a bound. Once entries after the snapshot are gone,
         // the rest is of no use to its receiver.
         let is_kept = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);
@@ -174,7 +173,7 @@ impl Raft {
         if self.log.epoch(manifest.index) == Some(manifest.epoch) {
             self.log.compact(manifest.index);
         } else {
-            self.log = Tail::after(manifest.index, manifest.epoch);
+            self.log.reset(manifest.index, manifest.epoch);
             self.members.truncate(Index::ZERO);
         }
         self.marks.compacted(self.log.base(), self.log.last());

@@ -1,10 +1,13 @@
 //! Building blocks of a replicated log: [`Commands`] that have no index yet, immutable [`Run`]s of
-//! entries that the log, disk, network and application share, and the in-memory [`Tail`].
+//! entries that the log, disk, network and application share, the in-memory [`Tail`], and
+//! the [`Eviction`] that bounds its memory.
 
+mod eviction;
 mod run;
 mod spent;
 mod tail;
 
+pub use eviction::{Evictable, Eviction, MissingEntry, ReadBack};
 pub use run::{Commands, EntryKind, Place, Run};
 pub use spent::Spent;
 pub use tail::Tail;

@@ -2,13 +2,13 @@
 //! the disk, every follower and the application, at the cost of one reference count update per
 //! handover.
 
-use crate::{Epoch, Field, Index, wire};
+use crate::{Epoch, Field, Index, Lsn, wire};
 use alloc::{sync::Arc, vec::Vec};
 use bytes::Bytes;
 use core::{
     fmt,
     hash::{Hash, Hasher},
-    ops::{Deref, Range},
+    ops::{Deref, Range, RangeInclusive},
 };
 
 /// The kind of the entries in a run. A run has a single kind: entries other than commands are rare
@@ -232,6 +232,12 @@ enum Payloads {
     Owned(Vec<u8>),
     /// A slice of a received message.
     Received(Bytes),
+    /// The run is a placeholder: its `count` payloads are only in the WAL, in these `records`.
+    Evicted {
+        count: u32,
+        bytes: u32,
+        records: (Lsn, Lsn),
+    },
 }
 
 impl Deref for Payloads {
@@ -242,6 +248,9 @@ impl Deref for Payloads {
         match self {
             Self::Owned(bytes) => bytes,
             Self::Received(bytes) => bytes,
+            Self::Evicted { .. } => {
+                panic!("evicted entries must be read back before they are used")
+            }
         }
     }
 }
@@ -283,6 +292,43 @@ impl Run {
             skip: 0,
             count,
         }
+    }
+
+    /// A run that stands for `count` evicted entries with `bytes` of payload.
+    pub(super) fn placeholder(
+        place: Place,
+        count: usize,
+        bytes: usize,
+        records: RangeInclusive<Lsn>,
+    ) -> Self {
+        let (count, bytes, records) = (count as u32, bytes as u32, records.into_inner());
+        let payloads = Payloads::Evicted {
+            count,
+            bytes,
+            records,
+        };
+        Self {
+            count,
+            ..Self::new(place, payloads, Ends::None)
+        }
+    }
+
+    /// Whether this is a placeholder, whose payloads are [on disk only](super::Eviction).
+    /// Placeholders exist only inside a log, never in a message, a record or an event.
+    #[inline]
+    #[must_use]
+    pub fn is_evicted(&self) -> bool {
+        matches!(self.shared.payloads, Payloads::Evicted { .. })
+    }
+
+    /// The records and the entries of the whole placeholder of which this run is a slice.
+    pub(super) fn evicted_from(&self) -> Option<(RangeInclusive<Lsn>, RangeInclusive<Index>)> {
+        let Payloads::Evicted { count, records, .. } = self.shared.payloads else {
+            return None;
+        };
+        let first = self.shared.place.first;
+        let last = Index(first.0 + u64::from(count) - 1);
+        Some((records.0..=records.1, first..=last))
     }
 
     /// A run with a single entry: a no-op or a membership.
@@ -340,12 +386,18 @@ impl Run {
     /// The offset at which payload number `count`, counted from zero, starts in the shared buffer.
     #[inline]
     fn start(&self, count: u32) -> usize {
-        let ends = self.shared.ends.inner();
-        match count {
-            0 => 0,
-            count => ends
-                .get(count as usize - 1)
-                .map_or(self.shared.payloads.len(), |end| *end as usize),
+        if count == 0 {
+            return 0;
+        }
+        if let Some(end) = self.shared.ends.inner().get(count as usize - 1) {
+            return *end as usize;
+        }
+        match &self.shared.payloads {
+            // A placeholder knows only its total size, and assumes entries of equal size.
+            Payloads::Evicted {
+                count: all, bytes, ..
+            } => (u64::from(*bytes) * u64::from(count) / u64::from(*all)) as usize,
+            payloads => payloads.len(),
         }
     }
 
@@ -472,7 +524,10 @@ impl fmt::Debug for Run {
             EntryKind::Command => {}
             kind => write!(f, " {kind:?}")?,
         }
-        show(self.iter(), f)?;
+        match self.is_evicted() {
+            true => f.write_str(" evicted")?,
+            false => show(self.iter(), f)?,
+        }
         f.write_str("]")
     }
 }

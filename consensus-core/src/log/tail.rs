@@ -1,24 +1,63 @@
 //! The in-memory suffix of a replicated log: all entries after the newest snapshot.
 
-use super::{Commands, EntryKind, Place, Run, Spent};
-use crate::{Epoch, Index};
+use super::{Commands, EntryKind, Evictable, Eviction, Place, Run, Spent};
+use crate::{Epoch, Index, Lsn};
 use alloc::collections::VecDeque;
-use core::hash::{Hash, Hasher};
+use core::{
+    hash::{Hash, Hasher},
+    ops::Deref,
+};
+
+/// A run and the record that holds it.
+#[derive(Clone, Debug)]
+struct Written {
+    run: Run,
+    lsn: Lsn,
+}
+
+impl Deref for Written {
+    type Target = Run;
+
+    #[inline]
+    fn deref(&self) -> &Run {
+        &self.run
+    }
+}
+
+impl Evictable for Written {
+    #[inline]
+    fn run(&self) -> &Run {
+        &self.run
+    }
+
+    fn lsn(&self) -> Lsn {
+        self.lsn
+    }
+
+    fn can_merge(&self, _: &Self) -> bool {
+        true
+    }
+
+    fn set_run(&mut self, run: Run) {
+        self.run = run;
+    }
+}
 
 /// Log entries, addressed by index and stored as the runs in which they were appended. Equality
-/// ignores the run boundaries.
+/// ignores the run boundaries, and the payloads of [evicted](Self::evict) entries.
 ///
 /// Invariant: the runs are contiguous, the first starts directly after `base`, and the last ends at
 /// `last`.
 #[derive(Clone, Debug)]
 pub struct Tail {
-    runs: VecDeque<Run>,
+    runs: VecDeque<Written>,
     base: Index,
     base_epoch: Epoch,
     last: Index,
     last_epoch: Epoch,
     bytes: usize,
-    spent: Spent<Run>,
+    spent: Spent<Written>,
+    eviction: Eviction,
 }
 
 impl Default for Tail {
@@ -39,7 +78,16 @@ impl Tail {
             last_epoch: epoch,
             bytes: 0,
             spent: Spent::new(),
+            eviction: Eviction::new(usize::MAX),
         }
+    }
+
+    /// Drops all entries and continues after the entry at `base`. Keeps the memory limit.
+    pub fn reset(&mut self, base: Index, epoch: Epoch) {
+        *self = Self {
+            eviction: Eviction::new(self.eviction.bytes_max()),
+            ..Self::after(base, epoch)
+        };
     }
 
     /// The index of the last compacted entry, which a snapshot covers, or zero.
@@ -63,11 +111,17 @@ impl Tail {
         self.last_epoch
     }
 
-    /// The total payload size in bytes.
+    /// The total payload size in bytes, evicted entries included.
     #[inline]
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The payload bytes that are in memory.
+    #[must_use]
+    pub const fn resident_bytes(&self) -> usize {
+        self.bytes - self.eviction.evicted_bytes()
     }
 
     /// The epoch of the entry at `index`. `None` if `index` is before the base or after the last
@@ -131,12 +185,21 @@ impl Tail {
         low
     }
 
-    /// Appends a run directly after the last entry.
+    /// Appends a run directly after the last entry. It has no record, so it is never evicted.
     ///
     /// # Panics
     /// *Log contiguity*: if the run does not start at the next index.
     #[inline]
     pub fn append(&mut self, run: Run) {
+        self.append_written(run, Lsn(u64::MAX));
+    }
+
+    /// Appends a run that is written to the WAL in record `lsn`.
+    ///
+    /// # Panics
+    /// Like [`append`](Self::append).
+    #[inline]
+    pub fn append_written(&mut self, run: Run, lsn: Lsn) {
         assert!(
             run.first() == self.last.next(),
             "log contiguity: {run:?} after {}",
@@ -145,7 +208,8 @@ impl Tail {
         self.last = run.last();
         self.last_epoch = run.epoch();
         self.bytes += run.payload_bytes();
-        self.runs.push_back(run);
+        self.eviction.added(&run);
+        self.runs.push_back(Written { run, lsn });
         self.spent.make_way();
     }
 
@@ -164,15 +228,17 @@ impl Tail {
             && back.last() > keep
         {
             self.bytes -= back.payload_bytes();
-            let kept = back.cut(back.first()..keep.next());
+            self.eviction.removed(back);
+            let (kept, lsn) = (back.cut(back.first()..keep.next()), back.lsn);
             self.runs.pop_back();
             if let Some(run) = kept {
                 self.bytes += run.payload_bytes();
-                self.runs.push_back(run);
+                self.eviction.added(&run);
+                self.runs.push_back(Written { run, lsn });
             }
         }
         self.last = self.last.min(keep);
-        self.last_epoch = self.runs.back().map_or(self.base_epoch, Run::epoch);
+        self.last_epoch = self.runs.back().map_or(self.base_epoch, |run| run.epoch());
     }
 
     /// Drops all entries up to and including `through`, which a snapshot now covers. Their memory
@@ -191,14 +257,18 @@ impl Tail {
             self.last
         );
         let covered = self.runs.partition_point(|run| run.last() <= through);
-        self.bytes = self
-            .spent
-            .take(&mut self.runs, covered, self.bytes, Run::payload_bytes);
+        self.eviction
+            .remove_all(self.runs.range(..covered).map(Written::run));
+        self.bytes = self.spent.take(&mut self.runs, covered, self.bytes, |run| {
+            run.payload_bytes()
+        });
         if let Some(front) = self.runs.front_mut()
             && let Some(rest) = front.cut(through.next()..front.last().next())
         {
             self.bytes -= front.payload_bytes() - rest.payload_bytes();
-            *front = rest;
+            self.eviction.removed(front);
+            self.eviction.added(&rest);
+            front.run = rest;
         }
         self.base = through;
         self.base_epoch = epoch.unwrap_or_default();
@@ -210,7 +280,42 @@ impl Tail {
         self.spent.free_some();
     }
 
-    /// Calls `f` for each run that overlaps `from..=to`, trimmed to that range.
+    /// The memory limit, of which there is none at first, and the entries to read back.
+    #[inline]
+    pub const fn eviction(&mut self) -> &mut Eviction {
+        &mut self.eviction
+    }
+
+    /// Enforces the memory limit: see [`Eviction::enforce`]. Call once per batch.
+    #[inline]
+    pub fn evict(&mut self, through: Index, durable: Lsn) {
+        self.eviction
+            .enforce(&mut self.runs, self.bytes, through, durable);
+    }
+
+    /// Passes the entries `from..=to` to `deliver`, up to the first that must be read back. Returns
+    /// the last index delivered, or the one before `from`.
+    #[inline]
+    pub fn deliver(&mut self, from: Index, to: Index, mut deliver: impl FnMut(Run)) -> Index {
+        if self.eviction.reaches(from) {
+            return self.eviction.deliver(&self.runs, (from, to), deliver);
+        }
+        self.each(from, to, |run| deliver(run.clone()));
+        to
+    }
+
+    /// Like [`gather`](Self::gather), but also for evicted entries. Returns `None` until they have
+    /// been read back.
+    #[inline]
+    pub fn read(&mut self, from: Index, bytes_max: usize) -> Option<Run> {
+        self.gather(from, bytes_max).or_else(|| {
+            let run = &self.runs[self.position(from)?];
+            self.eviction.read(run, from, self.last, bytes_max)
+        })
+    }
+
+    /// Calls `f` for each run that overlaps `from..=to`, trimmed to that range. An evicted run has
+    /// no payloads.
     #[inline]
     pub fn each(&self, from: Index, to: Index, mut f: impl FnMut(&Run)) {
         if let Some(back) = self.runs.back()
@@ -235,19 +340,20 @@ impl Tail {
     }
 
     /// Collects entries to send, starting at `from`: at most `bytes_max` of payload, but at least
-    /// one entry. Returns `None` if `from` is not in the tail. Small runs of the same epoch are
-    /// merged, so that a follower catches up in few messages.
+    /// one entry. Returns `None` if `from` is not in the tail or is evicted. Small runs of the same
+    /// epoch are merged, so that a follower catches up in few messages.
     #[inline]
     #[must_use]
     pub fn gather(&self, from: Index, bytes_max: usize) -> Option<Run> {
         if let Some(back) = self.runs.back()
             && back.first() == from
             && back.payload_bytes() <= bytes_max
+            && !back.is_evicted()
         {
-            return Some(back.clone());
+            return Some(back.run.clone());
         }
         let start = self.position(from)?;
-        let first = &self.runs[start];
+        let first = Some(&self.runs[start]).filter(|run| !run.is_evicted())?;
         let first = first.cut(from..first.last().next())?.beginning(bytes_max);
         Some(self.merge(first, start + 1, bytes_max))
     }
@@ -265,6 +371,7 @@ impl Tail {
                 let follows = run.first() == last.next();
                 last = run.last();
                 follows
+                    && !run.is_evicted()
                     && run.epoch() == first.epoch()
                     && run.kind() == EntryKind::Command
                     && first.kind() == EntryKind::Command
@@ -274,7 +381,10 @@ impl Tail {
         if more == 0 {
             return first;
         }
-        let others = self.runs.range(next..next + more).map(Run::payload_bytes);
+        let others = self
+            .runs
+            .range(next..next + more)
+            .map(|run| run.payload_bytes());
         let mut all = Commands::with_room(first.payload_bytes() + others.sum::<usize>());
         first.iter().for_each(|payload| all.push(payload));
         for run in self.runs.range(next..next + more) {
@@ -306,17 +416,17 @@ impl Tail {
 
     /// The stored runs, oldest first.
     pub fn runs(&self) -> impl Iterator<Item = &Run> + '_ {
-        self.runs.iter()
+        self.runs.iter().map(Written::run)
     }
 
     /// The stored runs, newest first.
     pub fn runs_reversed(&self) -> impl Iterator<Item = &Run> + '_ {
-        self.runs.iter().rev()
+        self.runs.iter().rev().map(Written::run)
     }
 
     fn entries(&self) -> impl Iterator<Item = (Epoch, &[u8])> + '_ {
-        self.runs
-            .iter()
+        self.runs()
+            .filter(|run| !run.is_evicted())
             .flat_map(|run| run.iter().map(move |entry| (run.epoch(), entry)))
     }
 }

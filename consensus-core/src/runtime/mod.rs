@@ -26,6 +26,7 @@ mod options;
 mod outbound;
 mod pending_calls;
 mod pump;
+mod read_back;
 mod readiness;
 mod replica;
 mod reports;
@@ -58,6 +59,8 @@ pub use node::{
 };
 pub use options::{Options, Placement};
 pub use pump::hand_over_within;
+#[doc(hidden)]
+pub use read_back::recover;
 pub use replica::{Leadership, Leaderships, Progress, Replica, ReplicaWatch};
 pub use reports::Reports;
 pub use shared::Shared;

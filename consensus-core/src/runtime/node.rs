@@ -15,6 +15,7 @@ use super::{
     options::{Options, Placement},
     outbound::{Outbound, Queued, Records},
     pump::{Application, Pump},
+    read_back::{EntryReader, LogMemory, recover},
     reports::Reports,
     snapshots::{Resting, SnapshotReports, Snapshots},
     stats::{Counters, Counts, Status},
@@ -24,11 +25,10 @@ use super::{
     workers::OnWorker,
 };
 use crate::{
-    Algorithm, Boot, Contract, Effects, Epoch, Gate, Lsn, Members, NodeId, RecoverError, Timeouts,
-    Timers, Wire,
+    Algorithm, Boot, Contract, Effects, Epoch, Gate, Lsn, Members, NodeId, Timeouts, Timers, Wire,
     admission::{OwnDisk, Roster},
     service::{Group, Service},
-    storage::{Disk, Recovered},
+    storage::{Disk, GroupRecords, Recovered},
 };
 use alloc::{
     boxed::Box,
@@ -117,6 +117,7 @@ pub struct Running<A: Algorithm> {
     resigns: Arc<AtomicBool>,
     wakeups: Arc<EventCount>,
     retiming: Retiming,
+    log_memory: LogMemory,
     snapshots: Option<SnapshotReports>,
     /// None once it has been waited for.
     pump: Option<JoinHandle<Result<(), NodeError>>>,
@@ -207,6 +208,7 @@ pub fn start_among<A: Runnable, T: Transport<A::Message>>(
         among: Some(awake),
         rests_after,
         own_disk: None,
+        records: None,
     };
     start_on(parts, service, snapshots, &context)
 }
@@ -222,6 +224,8 @@ pub struct Context<'a> {
     /// The node's disk. A driver that readmits nodes must give it, and must filter messages with
     /// [`admit`](crate::admission::admit) and [`Running::rosters`].
     pub own_disk: Option<OwnDisk>,
+    /// Takes the place of [`NodeParts::recovered`], for a log that may not fit into memory.
+    pub records: Option<&'a GroupRecords>,
 }
 
 /// The general form of [`start_with`], [`start_resting`] and [`start_among`].
@@ -247,7 +251,14 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     }
     let config = A::config(&parts.protocol, &parts.members, node)
         .map_err(|reason| NodeError::Config { node, reason })?;
-    let (mut protocol, durable) = recover::<A>(config, parts.boot, parts.recovered, parts.durable)?;
+    let entries = EntryReader::new(&*parts.disk);
+    let recovered = GroupRecords::from(parts.recovered);
+    let records = context.records.unwrap_or(&recovered);
+    let (mut protocol, last) = recover::<A>(config, parts.boot, records, entries.bytes_max())?;
+    let (durable, log_memory) = (
+        parts.durable.max(last.unwrap_or_default()),
+        entries.limit.clone(),
+    );
     if let Some(after) = context.rests_after {
         protocol.may_rest(after);
     }
@@ -340,6 +351,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
             under_way: VecDeque::new(),
             bytes: 0,
         },
+        entries,
         inbox: parts.inbox.clone(),
         taken: Taken::default(),
         application,
@@ -385,6 +397,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         resigns,
         wakeups,
         retiming,
+        log_memory,
         snapshots: reports,
         pump: Some(spawn(pump)),
         outcome: Ok(()),
@@ -396,31 +409,6 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
 fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let task: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(task);
     tokio::spawn(task)
-}
-
-/// Decodes the log and rebuilds the protocol. Also returns the newest record of the log.
-fn recover<A: Algorithm>(
-    config: A::Config,
-    boot: Boot,
-    recovered: Vec<Recovered>,
-    durable: Lsn,
-) -> Result<(A, Lsn), NodeError> {
-    let mut records = Vec::with_capacity(recovered.len());
-    let mut last = None;
-    for Recovered { lsn, bytes, .. } in recovered {
-        if last.is_some_and(|last: Lsn| last.next() != lsn) {
-            return Err(NodeError::Recover(RecoverError {
-                lsn,
-                reason: "records before it are missing",
-            }));
-        }
-        last = Some(lsn);
-        let record =
-            A::Record::decode(bytes).map_err(|source| NodeError::Record { lsn, source })?;
-        records.push((lsn, record));
-    }
-    let protocol = A::recover(config, boot, records)?;
-    Ok((protocol, last.unwrap_or(durable).max(durable)))
 }
 
 impl<A: Algorithm> Running<A> {
@@ -501,6 +489,14 @@ impl<A: Algorithm> Running<A> {
         if let Some(reports) = &self.snapshots {
             reports.take_each(bytes);
         }
+    }
+
+    /// Limits the memory of a replicated log's entries to `bytes`, but to no less than 1 MiB. Older
+    /// entries are read back from the disk when a follower or the state machine needs them. The
+    /// queue of a state machine that runs [apart](Placement::Apart) has the same limit. Default:
+    /// 32 MiB. There is no limit if the disk has no [reader](Disk::reader).
+    pub fn set_log_memory(&self, bytes: usize) {
+        self.log_memory.set(bytes);
     }
 
     /// Replaces [`Options::calls_open`], the number of calls that the service works on at most. Those that are open

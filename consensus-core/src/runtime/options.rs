@@ -24,7 +24,8 @@ pub struct Options {
     pub disk_backlog: usize,
     /// Events that wait for a service on a task of its own, above which the node takes no calls and
     /// no log messages. It takes none either while they stand for more than so many times 4 KiB of its
-    /// log. Default 65536, hence 256 MiB.
+    /// log. Default 65536, hence 256 MiB, or the
+    /// [log memory](super::Running::set_log_memory) if that is less.
     pub events_waiting: usize,
     /// Where the service runs.
     pub placement: Placement,

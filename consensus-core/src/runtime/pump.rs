@@ -14,6 +14,7 @@ use super::{
     node::NodeError,
     options::Options,
     outbound::{Outbound, Records},
+    read_back::EntryReader,
     snapshots::{Resting, SnapshotKeeper, SnapshotReports},
     stats::{Counters, Status},
     stretch::Stretch,
@@ -55,6 +56,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) clock: Clock,
     pub(super) outbound: Outbound<A::Message, T, A::Event>,
     pub(super) records: Records,
+    pub(super) entries: EntryReader,
     pub(super) inbox: Inbox<A::Message>,
     pub(super) taken: Taken<A::Message>,
     pub(super) application: Application<A>,
@@ -287,6 +289,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if let Some(failure) = self.records.reports.failure() {
             return Err(failure.into());
         }
+        let has_read = self.read_back()?;
         let durable = self.records.reports.durable();
         if self.records.reports.take_reclaim() {
             self.housekeeping.hurry();
@@ -328,6 +331,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             && self.outbound.home.is_empty()
             && self.requests.is_empty()
             && !asked
+            && !has_read
             && !is_due(self.timers.next())
             && !is_due(self.next_wake())
             && !is_due(self.outbound.due());
@@ -336,6 +340,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         self.wakeups.cancel_wait();
         self.batch(now, durable, reads).await;
+        // A read counts as load, so that other tasks run before the next one.
+        self.inputs += 2 * usize::from(has_read);
         // A batch that only did housekeeping does not schedule more, so that an idle node sleeps. A
         // busy service does, because nothing else would reveal that it hangs.
         self.housekeeping.dirty = !nothing_new

@@ -3,7 +3,7 @@
 use super::{event_count::lock, reports::Reports};
 use crate::{
     GroupId, Lsn,
-    storage::{Append, Completion, Disk, DiskFailure, Recovered},
+    storage::{Append, Completion, Disk, DiskFailure, RecordReader, Recovered},
 };
 use alloc::{
     boxed::Box,
@@ -257,6 +257,12 @@ impl SharedDisk {
         }
     }
 
+    /// A reader for the durable records of all groups: see [`Disk::reader`].
+    #[must_use]
+    pub fn reader(&self) -> Option<Arc<dyn RecordReader>> {
+        lock(&self.common.disk).reader()
+    }
+
     /// Whether the disk is full, so that all groups wait for room.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -359,6 +365,14 @@ impl Disk for GroupDisk {
 
     fn keeps(&self) -> bool {
         self.common().keeps
+    }
+
+    fn reader(&self) -> Option<Arc<dyn RecordReader>> {
+        lock(&self.common().disk).reader()
+    }
+
+    fn free(&self) -> Option<u64> {
+        lock(&self.common().disk).free()
     }
 
     fn buffer(&mut self) -> Vec<u8> {

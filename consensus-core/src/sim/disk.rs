@@ -12,6 +12,7 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
+use core::ops::RangeInclusive;
 
 /// What a crash leaves of the records that were not synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -241,6 +242,12 @@ impl<R> Disk<R> {
         self.outstanding = 0;
         self.fails = false;
         Loss { kept, lost }
+    }
+
+    /// The records in `range` that are durable and have not been deleted.
+    pub(crate) fn readable(&self, range: RangeInclusive<Lsn>) -> impl Iterator<Item = &R> + '_ {
+        let lsns = range.start().0.max(self.first)..=range.end().0.min(self.synced);
+        lsns.map(|lsn| &self.records[(lsn - self.first) as usize])
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Lsn, &R)> + '_ {

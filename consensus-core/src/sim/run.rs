@@ -316,6 +316,10 @@ impl Outcome {
         let properties = A::Invariants::PROPERTIES.iter().copied();
         let judged = run.world.invariants.judged();
         self.checks.extend(properties.zip(judged.iter().copied()));
+        if run.world.reads_back > 0 {
+            self.checks
+                .insert("evicted entries are on disk", run.world.reads_back);
+        }
         self.events = run.world.events;
         self.snapshots = run.world.counts.snapshots;
         self.operations = run.answered;

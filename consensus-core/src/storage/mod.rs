@@ -11,15 +11,17 @@ mod files;
 #[cfg(feature = "wal")]
 pub mod founding;
 mod memory;
+mod records;
 #[cfg(feature = "wal")]
 pub mod snapshots;
 #[cfg(feature = "wal")]
 pub mod wal;
 
 pub use memory::MemoryDisk;
+pub use records::{GroupRecords, RecordReader};
 
 use crate::{GroupId, Lsn};
-use alloc::{string::String, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 use bytes::Bytes;
 
 /// Records on their way to disk: one batch of one group.
@@ -169,6 +171,15 @@ pub trait Disk: Send + 'static {
     /// empty ones.
     fn keeps(&self) -> bool {
         true
+    }
+    /// A reader for the durable records. With one, a replicated log evicts old entries from memory.
+    /// Default: none, and a log stays in memory until a snapshot covers it.
+    fn reader(&self) -> Option<Arc<dyn RecordReader>> {
+        None
+    }
+    /// The free bytes of the file system, if known.
+    fn free(&self) -> Option<u64> {
+        None
     }
     /// A buffer for the next batch: of a batch that is on disk already, where the disk has one left.
     /// Fresh memory costs a large batch as much as its checksum.

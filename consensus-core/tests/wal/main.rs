@@ -13,6 +13,7 @@ mod full_starts;
 mod fuzz;
 mod mistaken;
 mod other_systems;
+mod read_back;
 mod real_files;
 mod reclaim;
 mod simulated;

@@ -63,6 +63,16 @@ fn nodes_may_be_replaced_under_faults() {
     hold_operated::<MultiPaxos>(0..300, &operated, |node| node.may_rest(1));
 }
 
+/// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
+/// candidates and restarted nodes then get their entries from the disk.
+#[test]
+fn logs_may_be_evicted_from_memory_under_faults() {
+    let sum = hold::<MultiPaxos>(10_000..10_040, &Settings::default(), &|_| {});
+    let reads = sum.checks["evicted entries are on disk"];
+    assert!(reads > 2_000, "only {reads} reads");
+    hold_operated::<MultiPaxos>(10_080..10_100, &operated, |node| node.may_rest(1));
+}
+
 /// Under its old number, with a counter of starts that begins anew.
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {

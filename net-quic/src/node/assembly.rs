@@ -21,7 +21,7 @@ use consensus_core::{
     admission::OwnDisk,
     runtime::{self, Inbox, NodeParts, Reports, Runnable, SnapshotReports, Snapshots, Transport},
     service::Service,
-    storage::{Disk, Recovered, snapshots::SnapshotStore, wal},
+    storage::{Disk, GroupRecords, snapshots::SnapshotStore, wal},
 };
 use std::{net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
@@ -113,7 +113,7 @@ pub(super) struct Assembly {
     pub(super) own_disk: OwnDisk,
     pub(super) members: Members,
     pub(super) options: runtime::Options,
-    pub(super) records: Vec<Recovered>,
+    pub(super) records: GroupRecords,
     pub(super) durable: Lsn,
     pub(super) disk: Box<dyn Disk>,
     pub(super) reports: Reports,
@@ -178,7 +178,7 @@ impl Assembly {
             members: self.members,
             protocol,
             options: self.options,
-            recovered: self.records,
+            recovered: Vec::new(),
             durable: self.durable,
             disk: self.disk,
             reports: self.reports,
@@ -192,6 +192,7 @@ impl Assembly {
         });
         context.among = (!is_alone).then_some(&awake);
         context.own_disk = Some(self.own_disk);
+        context.records = Some(&self.records);
         let running = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
         if self.group == GROUP {
             endpoint.follow_rosters(self.own_disk, running.rosters());

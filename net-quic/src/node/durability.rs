@@ -3,9 +3,10 @@
 use super::{StartError, draw};
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
+    log::Eviction,
     runtime::{SharedDisk, SharedReports},
     storage::{
-        MemoryDisk, Recovered,
+        GroupRecords, MemoryDisk,
         wal::{self, FileSystem, RealFileSystem, Wal},
     },
 };
@@ -55,7 +56,7 @@ pub(super) struct Opened {
     pub(super) boot: Boot,
     pub(super) disk_id: DiskId,
     /// The records of each group that were not released.
-    pub(super) records: BTreeMap<GroupId, Vec<Recovered>>,
+    pub(super) records: BTreeMap<GroupId, GroupRecords>,
     /// The newest record of each group.
     pub(super) lasts: BTreeMap<GroupId, Lsn>,
     pub(super) report: wal::Report,
@@ -91,16 +92,13 @@ pub(super) async fn open(
     };
     // Reads the whole log: not on a thread that other tasks need.
     let completion = reports.completion();
-    let opened = waiting(move || {
-        let opened = Wal::open_on(files, &dir, identity, options, completion)?;
+    let (opened, records) = waiting(move || {
+        let bytes_max = Eviction::BYTES_DEFAULT;
+        let opened = Wal::open_within(files, &dir, identity, options, completion, bytes_max)?;
         Ok(opened)
     })
     .await?;
     let lasts = opened.groups().collect();
-    let mut records = BTreeMap::<_, Vec<_>>::new();
-    for record in opened.records {
-        records.entry(record.group).or_default().push(record);
-    }
     Ok(Opened {
         disk: SharedDisk::new(opened.wal, reports),
         boot: opened.boot,

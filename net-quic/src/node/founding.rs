@@ -8,10 +8,10 @@ use super::{
 };
 use crate::Endpoint;
 use consensus_core::{
-    Boot, DiskId, GroupId, Lsn, Members, NodeId, Wire as _,
+    Boot, DiskId, GroupId, Lsn, Members, NodeId,
     runtime::Runnable,
     storage::{
-        Recovered,
+        GroupRecords,
         founding::{Founders, Founding},
         wal::{FileSystem, OpenError, RealFileSystem},
     },
@@ -49,7 +49,7 @@ pub(super) struct Found<'a> {
     pub(super) boot: Boot,
     /// The newest record that it has ever written.
     pub(super) durable: Lsn,
-    pub(super) records: &'a [Recovered],
+    pub(super) records: &'a GroupRecords,
     /// The group has added the node later.
     pub(super) joined: bool,
     /// The disks of other founders that a group's folder names from its first start on.
@@ -324,12 +324,10 @@ pub(super) fn founders<A: Runnable>(
         return Some(nodes);
     }
     let config = A::config(options, &said.founders, found.node).ok()?;
-    let records = found.records.iter().map(|record| {
-        let decoded = A::Record::decode(record.bytes.clone());
-        decoded.map(|decoded| (record.lsn, decoded))
-    });
-    let records: Vec<_> = records.collect::<Result<_, _>>().ok()?;
-    let protocol = A::recover(config, found.boot, records).ok()?;
+    let log_memory = consensus_core::log::Eviction::BYTES_DEFAULT;
+    let recovered =
+        consensus_core::runtime::recover::<A>(config, found.boot, found.records, log_memory);
+    let (protocol, _) = recovered.ok()?;
     Some(protocol.membership().map_or(nodes, |_| Founders::InLog))
 }
 

@@ -25,6 +25,12 @@ impl<A: Runnable> RunningNode<A> {
         self.running.set_snapshot_bytes(bytes);
     }
 
+    /// Limits the memory of a replicated log's entries. Default: 32 MiB. See
+    /// [`Running::set_log_memory`](consensus_core::runtime::Running::set_log_memory).
+    pub fn set_log_memory(&self, bytes: usize) {
+        self.running.set_log_memory(bytes);
+    }
+
     /// Replaces [`Options::calls_open`](consensus_core::runtime::Options::calls_open), the number of calls that the
     /// node works on at most; more are refused as busy. Calls that are open already go on.
     pub fn set_calls_open(&self, calls: usize) {

@@ -54,6 +54,8 @@ pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
     pub(in crate::runtime) waiting: AtomicUsize,
     /// The bytes of log that correspond to those events.
     waiting_bytes: AtomicU64,
+    /// The log's memory limit, which applies to `waiting_bytes` too.
+    bytes_max: AtomicU64,
     pub(in crate::runtime) open: AtomicUsize,
     /// When the service started its current batch, or started waiting for a thread to run it, in
     /// nanoseconds. Zero while the service is idle.
@@ -95,6 +97,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             requests: Mutex::new(Vec::new()),
             waiting: AtomicUsize::new(0),
             waiting_bytes: AtomicU64::new(0),
+            bytes_max: AtomicU64::new(u64::MAX),
             open: AtomicUsize::new(0),
             working: AtomicU64::new(0),
             lacks_thread: AtomicBool::new(false),
@@ -143,7 +146,24 @@ impl<A: Algorithm> ServiceChannel<A> {
     /// For the pump: whether the service must catch up before the node accepts more input.
     pub(in crate::runtime) fn is_behind(&self, events_limit: usize) -> bool {
         let (events, bytes) = (&self.waiting, &self.waiting_bytes);
-        is_behind(events.load(SeqCst), bytes.load(SeqCst), events_limit)
+        self.exceeds_limits(events.load(SeqCst), bytes.load(SeqCst), events_limit)
+    }
+
+    fn exceeds_limits(&self, events: usize, bytes: u64, events_limit: usize) -> bool {
+        is_behind(events, bytes, events_limit) || bytes > self.bytes_max.load(SeqCst)
+    }
+
+    /// For the pump: limits the bytes of log that may be queued.
+    pub(in crate::runtime) fn set_bytes_max(&self, bytes: u64) {
+        if self.bytes_max.load(SeqCst) == bytes {
+            return;
+        }
+        self.bytes_max.store(bytes, SeqCst);
+        if self.waiting_bytes.load(SeqCst) > bytes {
+            // The queue may hold only events that can wait, for which the service was not woken.
+            self.is_needed.store(true, SeqCst);
+            self.service.notify();
+        }
     }
 
     /// Whether the service waits for a thread.
@@ -185,7 +205,7 @@ impl<A: Algorithm> ServiceChannel<A> {
     fn handled(&self, events: usize, bytes: u64, events_limit: usize) {
         let events_before = self.waiting.fetch_sub(events, SeqCst);
         let bytes_before = self.waiting_bytes.fetch_sub(bytes, SeqCst);
-        if is_behind(events_before, bytes_before, events_limit) {
+        if self.exceeds_limits(events_before, bytes_before, events_limit) {
             // The pump may have stopped reading because this queue was too long.
             self.pump.notify();
         }

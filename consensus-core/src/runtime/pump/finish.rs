@@ -140,7 +140,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             }
             Application::Apart(channel, _) => {
                 let limit = self.options.events_waiting;
-                channel.tell(now, self.records.bytes, events, limit);
+                channel.tell(now, self.records.bytes + self.entries.bytes, events, limit);
             }
         }
         told

@@ -5,6 +5,7 @@ mod disks;
 mod host;
 mod mail;
 mod nodes;
+mod read_back;
 mod replacement;
 mod snapshots;
 
@@ -264,6 +265,10 @@ pub struct World<A: Algorithm> {
     prepare: Option<fn(&mut A)>,
     /// Nodes may rest after so many heartbeats without a request.
     pub(crate) rest_after: Option<u8>,
+    /// The memory limit of every node's replicated log.
+    log_memory: usize,
+    /// How often evicted entries were read back, at all nodes.
+    pub(crate) reads_back: u64,
     host: Option<host::Host>,
     /// Timers that have expired, at all nodes.
     expired: u64,
@@ -353,6 +358,8 @@ impl<A: Algorithm> World<A> {
             serves: None,
             prepare: None,
             rest_after: None,
+            log_memory: read_back::log_memory(seed),
+            reads_back: 0,
             host: None,
             expired: 0,
             identities: None,

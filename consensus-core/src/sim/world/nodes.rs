@@ -39,7 +39,8 @@ impl<A: Algorithm> World<A> {
             node.clock = Clock::started(self.now);
         }
         let records = node.disk.iter().map(|(lsn, record)| (lsn, record.clone()));
-        let recovered = A::recover(self.config[place].clone(), node.boot, records);
+        let config = self.config[place].clone();
+        let recovered = A::recover_within(config, node.boot, records, self.log_memory);
         let mut protocol = recovered.map_err(|e| {
             let detail = format!("node {} does not start from a legal disk: {e}", node.id);
             Violation {
@@ -296,6 +297,7 @@ impl<A: Algorithm> World<A> {
                 .process
                 .as_ref()
                 .is_some_and(Process::has_work)
+                && !self.read_back(place)?
             {
                 self.arm(place);
                 return Ok(());

@@ -13,6 +13,8 @@ pub(super) enum Wanted {
     All,
     /// The newest records of these groups, up to about this many bytes per group.
     Newest(BTreeSet<GroupId>, usize),
+    /// The same for every group.
+    NewestOfAll(usize),
 }
 
 #[derive(Debug)]
@@ -53,6 +55,7 @@ impl Kept {
             Wanted::All => None,
             Wanted::Newest(groups, most) if groups.contains(&group) => Some(*most),
             Wanted::Newest(..) => return,
+            Wanted::NewestOfAll(most) => Some(*most),
         };
         let records = self.by_group.entry(group).or_default();
         copy(group, first, bytes, ends, records);
@@ -78,7 +81,13 @@ impl Kept {
 
 /// Copies a frame's records out of the segment buffer, so that one record does not keep the whole
 /// segment in memory.
-fn copy(group: GroupId, first: Lsn, bytes: &[u8], ends: &[u32], out: &mut Vec<Recovered>) {
+pub(super) fn copy(
+    group: GroupId,
+    first: Lsn,
+    bytes: &[u8],
+    ends: &[u32],
+    out: &mut Vec<Recovered>,
+) {
     let length = ends.last().copied().unwrap_or(0) as usize;
     let bytes = Bytes::copy_from_slice(&bytes[..length]);
     let mut start = 0;

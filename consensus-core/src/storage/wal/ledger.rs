@@ -1,11 +1,15 @@
 //! Tracks which segments hold records of which protocol group. This determines which segments can
 //! be deleted and which groups prevent that.
 
-use super::layout::Standing;
+use super::{
+    index::{Location, RecordIndex},
+    layout::Standing,
+};
 use crate::{GroupId, Lsn};
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
+    ops::Range,
     vec::Vec,
 };
 
@@ -53,6 +57,9 @@ pub(super) struct Ledger {
     asked: Option<ReclaimRequest>,
     /// The estimated number of segments that the last reclaim filled with rewritten records.
     alive: usize,
+    pub(super) index: RecordIndex,
+    /// The newest write group.
+    location: Location,
 }
 
 impl Ledger {
@@ -84,9 +91,19 @@ impl Ledger {
         self.last.insert(group, last);
     }
 
-    /// Records that `first..=last` of `group` are durable in the newest segment.
+    /// Records a write group at `bytes` of the newest segment, whose checksum seed is `seed`.
+    pub(super) fn wrote(&mut self, seed: u32, bytes: Range<u64>) {
+        self.location = Location {
+            segment: self.segments.back().map_or(0, |segment| segment.number),
+            seed,
+            bytes,
+        };
+    }
+
+    /// Records that `first..=last` of `group` are durable in the newest write group.
     pub(super) fn append(&mut self, group: GroupId, first: Lsn, last: Lsn) {
         self.last.insert(group, last);
+        self.index.append(group, last, &self.location);
         let Some(segment) = self.segments.back_mut() else {
             return;
         };
@@ -112,6 +129,7 @@ impl Ledger {
             return false;
         }
         *released = before;
+        self.index.release(group, before);
         // Find the oldest segment with records that this group still needs. Later segments hold
         // only later records.
         let mut oldest = None;

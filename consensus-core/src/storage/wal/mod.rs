@@ -98,6 +98,7 @@
 mod error;
 mod file_system;
 mod inbox;
+mod index;
 mod inspect;
 mod kept;
 mod layout;
@@ -120,9 +121,11 @@ pub use places::{RecordPlace, places, places_on};
 pub use read::{read_damaged_group, read_group, read_short_groups, read_unwritten_group};
 pub use recover::TornTail;
 
-use super::{Append, Completion, Disk};
+use super::{Append, Completion, Disk, GroupRecords, RecordReader, files::Files};
 use crate::{ClusterId, GroupId, Lsn, NodeId};
 use inbox::{Command, Inbox};
+use index::Reader;
+use kept::Wanted;
 use layout::{FILE_MAX, GroupBuffer};
 use std::{
     boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, thread::JoinHandle,
@@ -178,6 +181,7 @@ pub struct Wal {
     thread: Option<JoinHandle<()>>,
     last: BTreeMap<GroupId, Lsn>,
     released: BTreeMap<GroupId, Lsn>,
+    reader: Arc<Reader>,
     /// Unlocked after the thread has ended.
     _lock: Box<dyn Send>,
 }
@@ -215,11 +219,57 @@ impl Wal {
         options: Options,
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
+        let completion = Box::new(completion);
+        Self::open_for(files, dir, expected, options, completion, Wanted::All)
+    }
+
+    /// Like [`Wal::open_on`], for a log that may not fit into memory. The records are returned by
+    /// group, and [`Opened::records`] is empty. Those of a group that has more than about
+    /// `bytes_max` stay on disk until they are iterated.
+    ///
+    /// # Errors
+    /// As [`Wal::open`].
+    ///
+    /// # Panics
+    /// As [`Wal::open`].
+    pub fn open_within(
+        files: Arc<dyn FileSystem>,
+        dir: &Path,
+        expected: Identity,
+        options: Options,
+        completion: impl Completion,
+        bytes_max: usize,
+    ) -> Result<(Opened, BTreeMap<GroupId, GroupRecords>), OpenError> {
+        // The scan keeps up to twice this many bytes of a group.
+        let (completion, wanted) = (Box::new(completion), Wanted::NewestOfAll(bytes_max / 2));
+        let mut opened = Self::open_for(files, dir, expected, options, completion, wanted)?;
+        let mut newest = BTreeMap::<_, Vec<_>>::new();
+        for record in core::mem::take(&mut opened.records) {
+            newest.entry(record.group).or_default().push(record);
+        }
+        let records_of = |(group, last)| {
+            let in_memory = GroupRecords::from(newest.remove(&group).unwrap_or_default());
+            let on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last);
+            let is_whole = in_memory.first() == on_disk.first();
+            (group, if is_whole { in_memory } else { on_disk })
+        };
+        let records = opened.groups().map(records_of).collect();
+        Ok((opened, records))
+    }
+
+    fn open_for(
+        files: Arc<dyn FileSystem>,
+        dir: &Path,
+        expected: Identity,
+        options: Options,
+        completion: Box<dyn Completion>,
+        wanted: Wanted,
+    ) -> Result<Opened, OpenError> {
         assert!(
             (1024..=FILE_MAX / 2).contains(&options.segment_bytes),
             "a segment has 2^10 to 2^29 bytes"
         );
-        open::open(files, dir, expected, options, Box::new(completion))
+        open::open(files, dir, expected, options, completion, wanted)
     }
 
     fn new(
@@ -227,12 +277,14 @@ impl Wal {
         thread: JoinHandle<()>,
         lock: Box<dyn Send>,
         last: BTreeMap<GroupId, Lsn>,
+        reader: Arc<Reader>,
     ) -> Self {
         Self {
             inbox,
             thread: Some(thread),
             last,
             released: BTreeMap::new(),
+            reader,
             _lock: lock,
         }
     }
@@ -273,6 +325,7 @@ impl Disk for Wal {
         }
         let released = self.released.entry(append.group).or_default();
         *released = append.first.max(*released);
+        self.reader.index.release(append.group, append.first);
         self.hand_over(append, Command::Anew);
         true
     }
@@ -281,12 +334,22 @@ impl Disk for Wal {
         let released = self.released.entry(group).or_default();
         if before > *released {
             *released = before;
+            // Before the writer deletes any segment: a reader that starts now must not need one.
+            self.reader.index.release(group, before);
             self.inbox.push(Command::Release(group, before), false, 0);
         }
     }
 
     fn backlog(&self) -> usize {
         self.inbox.backlog()
+    }
+
+    fn reader(&self) -> Option<Arc<dyn RecordReader>> {
+        Some(self.reader.clone())
+    }
+
+    fn free(&self) -> Option<u64> {
+        Files(&*self.reader.files).free(&self.reader.dir)
     }
 
     fn buffer(&mut self) -> Vec<u8> {

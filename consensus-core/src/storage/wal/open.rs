@@ -5,11 +5,13 @@ use super::{
     error::{FormatError, OpenError, io_error},
     file_system::{FileSystem, LogFile, RealFileSystem, used, write_all},
     inbox::Inbox,
+    index::Reader,
+    kept::Wanted,
     layout::{
         FILE_MAX, IDENTITY, IDENTITY_NEW, LOCK, RESERVE, SEGMENT_NEW, SegmentHeader, Stored,
         VERSION, segment_name,
     },
-    recover::{Log, Newest, TornTail, identity, names, recover},
+    recover::{Log, Newest, TornTail, identity, names, recover_wanted},
     segment::{Folder, SLACK, Trouble, trouble},
     writer::{State, Writer},
 };
@@ -174,6 +176,7 @@ pub(super) fn open(
     expected: Identity,
     options: Options,
     completion: Box<dyn Completion>,
+    wanted: Wanted,
 ) -> Result<Opened, OpenError> {
     let system = Files(&*files);
     let found = names(system, dir)?;
@@ -182,7 +185,12 @@ pub(super) fn open(
     let lock = lock(system, dir)?;
     let found = names(system, dir)?;
     let stored = identity(system, dir, &found, Some(expected))?;
-    let mut log = recover(system, dir, &found, stored, &mut |_| {})?;
+    let mut log = recover_wanted(system, dir, &found, stored, wanted, &mut |_| {})?;
+    let reader = Arc::new(Reader {
+        files: Arc::clone(&files),
+        dir: dir.to_owned(),
+        index: log.ledger.index.clone(),
+    });
     let segment_bytes = options.segment_bytes.min(fitting(system.capacity(dir)));
     let mut folder = Folder {
         reserve: has_reserve(system, dir, &found, segment_bytes + SLACK)?,
@@ -228,7 +236,7 @@ pub(super) fn open(
         .spawn(move || writer.run())
         .map_err(io_error("start the writer of", dir))?;
     Ok(Opened {
-        wal: Wal::new(inbox, thread, lock, durable.clone()),
+        wal: Wal::new(inbox, thread, lock, durable.clone(), reader),
         boot,
         disk,
         records: log.records.by_group.into_values().flatten().collect(),

@@ -291,7 +291,7 @@ impl<'a> Validator<'a> {
         for standing in &found.header.standings {
             self.log.ledger.release(standing.group, standing.released);
         }
-        self.collect(&file, &found.scan, &loaded.bytes)?;
+        self.collect(&file, &found.scan, (&loaded.bytes, loaded.seed))?;
         match link {
             Some(link) => self.link(&file, &found, link)?,
             None => self.tail(&file, &found)?,
@@ -320,8 +320,15 @@ impl<'a> Validator<'a> {
     }
 
     /// Collects the records of the intact write groups.
-    fn collect(&mut self, file: &Path, scan: &Scan, bytes: &[u8]) -> Result<(), OpenError> {
+    fn collect(
+        &mut self,
+        file: &Path,
+        scan: &Scan,
+        (bytes, seed): (&[u8], u32),
+    ) -> Result<(), OpenError> {
         for found in &scan.groups {
+            let end = found.offset + found.length;
+            self.log.ledger.wrote(seed, found.offset..end);
             for frame in &found.frames {
                 match frame {
                     Frame::Release { group, before } => {

@@ -335,6 +335,7 @@ impl Writer {
         }
         segment.file.sync().map_err(broken("fdatasync", path))?;
         self.inbox.synced();
+        self.ledger.wrote(segment.seed, segment.end..end);
         segment.end = end;
         self.sequence += 1;
         self.chain = group.chain;

@@ -31,7 +31,7 @@ use consensus_core::{
     runtime::{AwakeGroups, SharedDisk, close_aside},
     service::Manage,
     sorted::SortedMap,
-    storage::{Recovered, founding::Founding, wal},
+    storage::{GroupRecords, founding::Founding, wal},
 };
 use groups::{Entry, Groups};
 use open_disk::OpenDisk;
@@ -447,7 +447,7 @@ impl Inner {
 /// What is known of each group when the log has been opened. Releases once more what a crash has brought back.
 fn entries(
     disk: &SharedDisk,
-    mut records: BTreeMap<GroupId, Vec<Recovered>>,
+    mut records: BTreeMap<GroupId, GroupRecords>,
     lasts: &BTreeMap<GroupId, Lsn>,
     mut found: SortedMap<GroupId, Founding>,
     first: Option<Founding>,
@@ -458,13 +458,16 @@ fn entries(
         let founding = found.remove(&group).unwrap_or_default();
         let last = lasts.get(&group).copied().unwrap_or_default();
         let records = records.remove(&group).unwrap_or_default();
-        if records.iter().any(|record| record.lsn <= founding.removed) {
+        if records
+            .first()
+            .is_some_and(|first| first <= founding.removed)
+        {
             disk.release(group, founding.removed.next());
         }
         let entry = Entry {
             founders: founders(&founding),
             protocol: founding.protocol,
-            records: Some(records),
+            records: records.into_memory(),
             last,
             removed: founding.removed,
             ..Entry::default()

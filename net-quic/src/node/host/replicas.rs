@@ -29,7 +29,7 @@ use consensus_core::{
     admission::{Claim, OwnDisk},
     runtime::{self, Inbox, Runnable, close_aside},
     service::{Service, replicated_log::Limits},
-    storage::{Recovered, snapshots::SnapshotStore, wal},
+    storage::{GroupRecords, Recovered, snapshots::SnapshotStore, wal},
 };
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ struct Begun {
 
 /// What a replica finds on its disk.
 struct Claimed {
-    records: Vec<Recovered>,
+    records: GroupRecords,
     removed: Lsn,
     /// None where nothing is kept.
     kept: Option<(Kept, SnapshotStore)>,
@@ -385,18 +385,21 @@ impl Inner {
         };
         let Some(root) = &self.folder else {
             return Ok(Claimed {
-                records: Vec::new(),
+                records: GroupRecords::default(),
                 // Whatever a replica had promised is gone with it.
                 removed: forgets(last)?,
                 kept: None,
             });
         };
         let mut records = match records {
-            Some(records) => records,
+            Some(records) => records.into(),
             None if self.disk.with(|disk| disk.is_written(group)) == Some(false) => {
-                wal::read_unwritten_group(&*root.files, &root.dir, group, last)?
+                wal::read_unwritten_group(&*root.files, &root.dir, group, last)?.into()
             }
-            None => wal::read_group(&*root.files, &root.dir, group, last)?,
+            None => match self.disk.with(|disk| disk.reader()).flatten() {
+                Some(reader) => GroupRecords::on_disk(reader, group, last),
+                None => wal::read_group(&*root.files, &root.dir, group, last)?.into(),
+            },
         };
         let folder = root.group(group);
         let founding = Kept::check(&folder, (group, last > Lsn::ZERO), said)?;
@@ -406,7 +409,7 @@ impl Inner {
             // A removal that failed has left them.
             folder.remove_snapshots()?;
         }
-        records.retain(|record| record.lsn > removed);
+        records.skip_through(removed);
         Ok(Claimed {
             records,
             removed,

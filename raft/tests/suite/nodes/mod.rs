@@ -5,6 +5,7 @@ mod certificates;
 mod clock;
 mod group;
 mod join;
+mod log_memory;
 mod reads;
 mod recovery;
 mod snapshots;

@@ -233,6 +233,11 @@ impl GroupHeader {
             .ok()
             .and_then(|offset| segment.get(offset..))
             .unwrap_or_default();
+        Self::decode_at(bytes, offset, seed)
+    }
+
+    /// Decodes the header at the start of `bytes`, which were read from `offset` of a segment.
+    pub(in super::super) fn decode_at(bytes: &[u8], offset: u64, seed: u32) -> Result<Self, Flaw> {
         if bytes.len() < GROUP_FIXED {
             return Err(Flaw::Bytes("the file ends in the header of a group"));
         }

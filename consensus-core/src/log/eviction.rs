@@ -1,0 +1,424 @@
+//! Bounds the memory of a log by evicting the payloads of old entries, which stay in the WAL.
+//!
+//! Adjacent runs are replaced by one *placeholder*: a [`Run`] that has their indexes, epoch and
+//! size, and the LSNs of their records, but no payloads. Everything that looks only at indexes and
+//! epochs works on placeholders unchanged.
+//!
+//! A protocol never reads the disk. If it needs an evicted entry during a
+//! [`flush`](crate::Protocol::flush), it postpones that work and the placeholder becomes *wanted*.
+//! The driver reads the records, passes them to [`Eviction::load`] and runs another batch.
+//!
+//! The WAL may also hold entries that were overwritten later. An index and an epoch identify one
+//! entry, in Raft [Ongaro14 §3.5] and in Multi-Paxos, where a ballot proposes one value per slot.
+//! An entry that is read back is therefore accepted only if both match the placeholder's.
+
+use super::{Commands, EntryKind, Place, Run};
+use crate::{Index, Lsn};
+use alloc::{collections::VecDeque, vec::Vec};
+use core::ops::RangeInclusive;
+
+/// The memory that a run takes in addition to its payloads.
+const RUN_OVERHEAD: usize = 128;
+/// The maximum size of a placeholder's entries, unless a single run is larger. This is the unit in
+/// which entries are read back.
+const PLACEHOLDER_BYTES: usize = 1 << 20;
+/// The records of one placeholder are at most this many LSNs apart, so that reading it back does
+/// not scan a long stretch of unrelated records.
+const RECORD_GAP_MAX: u64 = 64;
+/// The number of runs that were read back and are cached until their last entry has been used.
+const CACHED_RUNS_MAX: usize = 4;
+
+/// An element of a log whose payloads can be evicted.
+pub trait Evictable {
+    /// The entries.
+    fn run(&self) -> &Run;
+    /// The record that holds the entries.
+    fn lsn(&self) -> Lsn;
+    /// Whether one element may stand for this one and `next`, as far as fields other than the run
+    /// are concerned.
+    fn can_merge(&self, next: &Self) -> bool;
+    /// Replaces the entries and keeps the other fields.
+    fn set_run(&mut self, run: Run);
+}
+
+/// Who needs evicted entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Consumer {
+    Protocol,
+    Application,
+}
+
+/// A run that was read back.
+#[derive(Clone, Debug)]
+struct Cached {
+    run: Run,
+    /// Whether its last entry was used in this batch.
+    is_consumed: bool,
+}
+
+/// The eviction state of one log: its memory limit, and the entries that are being read back.
+#[derive(Clone, Debug)]
+pub struct Eviction {
+    bytes_max: usize,
+    /// Every run of commands that ends before this index is a placeholder.
+    next: Index,
+    /// No later entry is evicted.
+    newest: Index,
+    placeholders: usize,
+    /// The payload bytes that the placeholders stand for.
+    evicted_bytes: usize,
+    /// The placeholders that the last flush needed, in that order.
+    wanted: Vec<(Run, Consumer)>,
+    cache: VecDeque<Cached>,
+    is_delivery_paused: bool,
+}
+
+impl Default for Eviction {
+    fn default() -> Self {
+        Self::new(usize::MAX)
+    }
+}
+
+/// A request to read records from the WAL, and the entries found in them so far.
+#[derive(Clone, Debug)]
+pub struct ReadBack {
+    records: RangeInclusive<Lsn>,
+    entries: RangeInclusive<Index>,
+    found: Vec<Run>,
+}
+
+impl ReadBack {
+    /// The records to read. The oldest ones may have been released, and are not needed then.
+    #[must_use]
+    pub fn records(&self) -> RangeInclusive<Lsn> {
+        self.records.clone()
+    }
+
+    /// Adds the [entries](crate::Algorithm::entries) of one of the records.
+    pub fn add(&mut self, run: &Run) {
+        let entries = *self.entries.start()..self.entries.end().next();
+        self.found.extend(run.cut(entries));
+    }
+
+    /// The entries of `placeholder` as one run, or the first index that was not found.
+    fn assemble(&self, placeholder: &Run) -> Result<Run, Index> {
+        let mut commands = Commands::with_room(placeholder.payload_bytes());
+        let (mut next, end) = (placeholder.first(), placeholder.last().next());
+        // The records of a placeholder are in the order of their entries, so one pass finds all.
+        for run in &self.found {
+            if run.first() <= next
+                && (run.epoch(), run.kind()) == (placeholder.epoch(), placeholder.kind())
+                && let Some(part) = run.cut(next..end)
+            {
+                part.iter().for_each(|payload| commands.push(payload));
+                next = part.last().next();
+            }
+        }
+        if next < end {
+            return Err(next);
+        }
+        Ok(commands.place(place_of(placeholder)))
+    }
+}
+
+/// The WAL does not have an entry that was evicted from memory. The node must stop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("entry {index} is missing from records {first} to {last}, to which it was written")]
+pub struct MissingEntry {
+    index: Index,
+    first: Lsn,
+    last: Lsn,
+}
+
+fn place_of(run: &Run) -> Place {
+    Place {
+        first: run.first(),
+        epoch: run.epoch(),
+        previous: run.previous(),
+        kind: run.kind(),
+    }
+}
+
+/// For drivers.
+impl Eviction {
+    /// The default limit of a node's log memory: 32 MiB per replicated log.
+    pub const BYTES_DEFAULT: usize = 32 << 20;
+
+    /// Changes the limit. It is enforced from the next batch on.
+    pub const fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// While `is_paused`, no evicted entries are delivered to the application or read back for it.
+    /// This lets a driver pace the replay of a long log.
+    pub const fn pause_delivery(&mut self, is_paused: bool) {
+        self.is_delivery_paused = is_paused;
+    }
+
+    /// The next read that the protocol is waiting for. Call this after a batch.
+    #[inline]
+    #[must_use]
+    pub fn wanted(&self) -> Option<ReadBack> {
+        let mut wanted = self.wanted.iter();
+        let (placeholder, _) = wanted.find(|(_, by)| self.may_serve(*by))?;
+        let (records, entries) = placeholder.evicted_from()?;
+        Some(ReadBack {
+            records,
+            entries,
+            found: Vec::new(),
+        })
+    }
+
+    /// Accepts a completed read. Run a batch afterwards, even without inputs. Other batches may
+    /// have run during the read; if they made it unnecessary, it is ignored.
+    ///
+    /// # Errors
+    /// If an entry that is still needed was not in the records.
+    pub fn load(&mut self, read: &ReadBack) -> Result<(), MissingEntry> {
+        let source = Some((read.records.clone(), read.entries.clone()));
+        // Several followers may wait for the same placeholder. All slices end at the same entry.
+        let wanted = self.wanted.iter().map(|(placeholder, _)| placeholder);
+        let wanted = wanted.filter(|placeholder| placeholder.evicted_from() == source);
+        let Some(placeholder) = wanted.min_by_key(|placeholder| placeholder.first()) else {
+            return Ok(());
+        };
+        let run = read.assemble(placeholder).map_err(|index| MissingEntry {
+            index,
+            first: *read.records.start(),
+            last: *read.records.end(),
+        })?;
+        self.wanted.clear();
+        if self.cache.len() == CACHED_RUNS_MAX {
+            self.cache.pop_front();
+        }
+        self.cache.push_back(Cached {
+            run,
+            is_consumed: false,
+        });
+        Ok(())
+    }
+}
+
+/// For logs.
+impl Eviction {
+    /// Creates the state of an empty log that may use `bytes_max` of memory. With `usize::MAX`,
+    /// nothing is ever evicted.
+    #[must_use]
+    pub const fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            next: Index::ZERO,
+            newest: Index::ZERO,
+            placeholders: 0,
+            evicted_bytes: 0,
+            wanted: Vec::new(),
+            cache: VecDeque::new(),
+            is_delivery_paused: false,
+        }
+    }
+
+    /// The limit.
+    #[must_use]
+    pub const fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// The payload bytes of the log that are not in memory.
+    #[inline]
+    #[must_use]
+    pub const fn evicted_bytes(&self) -> usize {
+        self.evicted_bytes
+    }
+
+    /// Whether any entry from `index` on may be evicted.
+    #[inline]
+    #[must_use]
+    pub const fn reaches(&self, index: Index) -> bool {
+        self.placeholders > 0 && index.0 <= self.newest.0
+    }
+
+    /// Notes that `run` has entered the log.
+    #[inline]
+    pub fn added(&mut self, run: &Run) {
+        if run.is_evicted() {
+            self.placeholders += 1;
+            self.evicted_bytes += run.payload_bytes();
+            self.newest = self.newest.max(run.last());
+        } else {
+            self.next = self.next.min(run.first());
+        }
+    }
+
+    /// Notes that `run` has left the log.
+    #[inline]
+    pub fn removed(&mut self, run: &Run) {
+        if run.is_evicted() {
+            self.placeholders -= 1;
+            self.evicted_bytes -= run.payload_bytes();
+        }
+    }
+
+    /// Notes that `runs` are about to leave the log. Stops at the log's last placeholder.
+    pub fn remove_all<'a>(&mut self, runs: impl Iterator<Item = &'a Run>) {
+        for run in runs {
+            if !self.reaches(run.first()) {
+                break;
+            }
+            self.removed(run);
+        }
+    }
+
+    /// Call at the start of a flush, which asks again for the entries that it still needs.
+    #[inline]
+    pub fn begin_flush(&mut self) {
+        self.wanted.clear();
+    }
+
+    /// Call at the end of a flush. Evicts the oldest commands while the log exceeds its limit, but
+    /// only entries up to `through` whose records are `durable`. `bytes` is the total payload size
+    /// of `runs`, placeholders included.
+    #[inline]
+    pub fn enforce<T: Evictable>(
+        &mut self,
+        runs: &mut VecDeque<T>,
+        bytes: usize,
+        through: Index,
+        durable: Lsn,
+    ) {
+        if !self.cache.is_empty() {
+            let has_placeholders = self.placeholders > 0;
+            self.cache
+                .retain(|cached| has_placeholders && !cached.is_consumed);
+        }
+        while bytes - self.evicted_bytes + RUN_OVERHEAD * (runs.len() - self.placeholders)
+            > self.bytes_max
+            && self.evict_oldest(runs, through, durable)
+        {}
+    }
+
+    /// Replaces the oldest runs of commands by one placeholder. Returns whether there were any.
+    #[cold]
+    fn evict_oldest<T: Evictable>(
+        &mut self,
+        runs: &mut VecDeque<T>,
+        through: Index,
+        durable: Lsn,
+    ) -> bool {
+        // Other kinds of entry are few and small, and recovery and elections read memberships.
+        let has_commands = |run: &Run| run.kind() == EntryKind::Command && !run.is_evicted();
+        let may_evict = |held: &T| held.run().last() <= through && held.lsn() <= durable;
+        let mut start = runs.partition_point(|held| held.run().last() < self.next);
+        while let Some(held) = runs.get(start).filter(|held| !has_commands(held.run())) {
+            self.next = held.run().last().next();
+            start += 1;
+        }
+        if !runs.get(start).is_some_and(may_evict) {
+            return false;
+        }
+        let size = |run: &Run| run.payload_bytes() + run.count() + RUN_OVERHEAD;
+        let size_max = PLACEHOLDER_BYTES.min(self.bytes_max / 2);
+        let (mut end, mut total) = (start + 1, size(runs[start].run()));
+        while let Some(next) = runs.get(end) {
+            let last = &runs[end - 1];
+            total += size(next.run());
+            let follows = next.run().first() == last.run().last().next()
+                && next.run().epoch() == last.run().epoch()
+                && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&next.lsn().0)
+                && last.can_merge(next);
+            if total > size_max || !follows || !has_commands(next.run()) || !may_evict(next) {
+                break;
+            }
+            end += 1;
+        }
+        let evicted = || runs.range(start..end).map(T::run);
+        let placeholder = Run::placeholder(
+            place_of(runs[start].run()),
+            evicted().map(Run::count).sum(),
+            evicted().map(Run::payload_bytes).sum(),
+            runs[start].lsn()..=runs[end - 1].lsn(),
+        );
+        self.added(&placeholder);
+        self.next = placeholder.last().next();
+        runs[start].set_run(placeholder);
+        runs.drain(start + 1..end);
+        true
+    }
+
+    /// A placeholder for the commands of `run`, which are in record `lsn`. For a run that is kept
+    /// outside the log during recovery. Other kinds of entry are returned unchanged.
+    #[must_use]
+    pub fn placeholder_for(run: Run, lsn: Lsn) -> Run {
+        if run.kind() != EntryKind::Command || run.is_evicted() {
+            return run;
+        }
+        Run::placeholder(place_of(&run), run.count(), run.payload_bytes(), lsn..=lsn)
+    }
+
+    /// The entries of `run` from `from` to `to`: at most `bytes_max` of payload, but at least one
+    /// entry. `run` must contain `from`. If `run` is a placeholder whose entries have not been read
+    /// back, it becomes wanted and the result is `None`.
+    pub fn read(&mut self, run: &Run, from: Index, to: Index, bytes_max: usize) -> Option<Run> {
+        self.read_for(Consumer::Protocol, run, (from, to), bytes_max)
+    }
+
+    fn may_serve(&self, consumer: Consumer) -> bool {
+        consumer == Consumer::Protocol || !self.is_delivery_paused
+    }
+
+    fn read_for(
+        &mut self,
+        consumer: Consumer,
+        run: &Run,
+        (from, to): (Index, Index),
+        bytes_max: usize,
+    ) -> Option<Run> {
+        let entries = from..to.min(run.last()).next();
+        if !run.is_evicted() {
+            return Some(run.cut(entries)?.beginning(bytes_max));
+        }
+        let has_entry = |cached: &&mut Cached| {
+            cached.run.epoch() == run.epoch()
+                && (cached.run.first()..=cached.run.last()).contains(&from)
+        };
+        // The application must not outrun its pace with entries that were read for a follower.
+        let may_serve = self.may_serve(consumer);
+        let Some(cached) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
+            let rest = run.cut(from..run.last().next())?;
+            self.wanted.push((rest, consumer));
+            return None;
+        };
+        let part = cached.run.cut(entries)?.beginning(bytes_max);
+        cached.is_consumed |= part.last() == cached.run.last();
+        Some(part)
+    }
+
+    /// Passes the entries `from..=to` of `runs` to `deliver`, for the application, as far as they
+    /// are in memory. Returns the last index delivered, or the one before `from`.
+    #[cold]
+    pub fn deliver<T: Evictable>(
+        &mut self,
+        runs: &VecDeque<T>,
+        (from, to): (Index, Index),
+        mut deliver: impl FnMut(Run),
+    ) -> Index {
+        let mut next = from;
+        let start = runs.partition_point(|held| held.run().last() < from);
+        for run in runs.range(start..).map(T::run) {
+            while next <= to.min(run.last()) {
+                let Some(part) = self.read_for(Consumer::Application, run, (next, to), usize::MAX)
+                else {
+                    return next.previous();
+                };
+                next = part.last().next();
+                deliver(part);
+            }
+            if next > to {
+                break;
+            }
+        }
+        next.previous()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,158 @@
+use super::*;
+use crate::{Epoch, log::Tail};
+use alloc::{format, string::ToString};
+
+/// A log with a memory limit, and the WAL that holds its records.
+struct Log {
+    tail: Tail,
+    wal: Vec<Run>,
+}
+
+fn payload(index: Index, epoch: Epoch) -> Vec<u8> {
+    format!("{index}@{epoch}{}", "x".repeat(index.0 as usize % 90)).into_bytes()
+}
+
+impl Log {
+    fn new(bytes_max: usize) -> Self {
+        let mut tail = Tail::default();
+        tail.eviction().set_bytes_max(bytes_max);
+        let wal = Vec::new();
+        Self { tail, wal }
+    }
+
+    /// Appends `runs` runs of three entries each, without evicting.
+    fn append(&mut self, term: u64, runs: usize) {
+        for _ in 0..runs {
+            let place = self.tail.next_place(Epoch::of_term(term));
+            let mut commands = Commands::default();
+            for index in place.first.0..place.first.0 + 3 {
+                commands.push(&payload(Index(index), place.epoch));
+            }
+            let run = commands.place(place);
+            self.wal.push(run.clone());
+            self.tail.append_written(run, Lsn(self.wal.len() as u64));
+        }
+    }
+
+    fn evict(&mut self) {
+        self.tail.evict(Index(u64::MAX), Lsn(u64::MAX));
+    }
+
+    fn serve(&mut self) -> Result<(), MissingEntry> {
+        let mut read = self.tail.eviction().wanted().expect("a read is wanted");
+        for lsn in read.records().start().0..=read.records().end().0 {
+            read.add(&self.wal[lsn as usize - 1]);
+        }
+        self.tail.eviction().load(&read)
+    }
+
+    /// Delivers the whole log, checks every entry, and returns the largest portion in bytes.
+    fn replay(&mut self) -> usize {
+        let (mut next, mut largest) = (self.tail.base().next(), 0);
+        loop {
+            let mut runs = Vec::new();
+            self.tail.eviction().begin_flush();
+            let last = self
+                .tail
+                .deliver(next, self.tail.last(), |run| runs.push(run));
+            self.evict();
+            largest = largest.max(runs.iter().map(Run::payload_bytes).sum());
+            for run in runs {
+                assert_eq!(Some(run.previous()), self.tail.epoch(next.previous()));
+                for entry in run.iter() {
+                    let epoch = self.tail.epoch(next).expect("it is in the log");
+                    assert_eq!(entry, payload(next, epoch));
+                    next = next.next();
+                }
+            }
+            assert_eq!(last.next(), next);
+            if last == self.tail.last() {
+                return largest;
+            }
+            self.serve().expect("the WAL has every entry");
+        }
+    }
+}
+
+#[test]
+fn a_long_log_stays_within_its_limit_and_is_delivered_in_portions() {
+    let mut log = Log::new(10_000);
+    for term in 1..=1_000 {
+        log.append(1 + term / 300, 1);
+        log.evict();
+        assert!(log.tail.resident_bytes() <= 10_000);
+    }
+    assert_eq!(
+        log.tail.bytes(),
+        log.wal.iter().map(Run::payload_bytes).sum::<usize>()
+    );
+    assert!(log.tail.bytes() > 100_000 && log.tail.runs().count() < 150);
+    assert!(log.replay() <= 15_000);
+}
+
+#[test]
+fn entries_that_are_not_durable_or_beyond_the_limit_index_stay() {
+    let mut log = Log::new(0);
+    log.append(1, 10);
+    let evicted = |log: &Log| log.tail.runs().filter(|run| run.is_evicted()).count();
+    log.tail.evict(Index(30), Lsn(4));
+    assert_eq!(evicted(&log), 4);
+    log.tail.evict(Index(20), Lsn(10));
+    assert_eq!(evicted(&log), 6);
+}
+
+#[test]
+fn truncation_and_compaction_may_cut_a_placeholder_anywhere() {
+    for keep in 0..=60 {
+        for base in (0..=keep).step_by(7) {
+            let mut log = Log::new(2_000);
+            log.append(1, 20);
+            log.evict();
+            log.tail.compact(Index(base));
+            log.tail.truncate(Index(keep));
+            log.append(2, 20);
+            log.evict();
+            log.replay();
+            log.tail.compact(log.tail.last());
+            assert_eq!((log.tail.bytes(), log.tail.resident_bytes()), (0, 0));
+        }
+    }
+}
+
+#[test]
+fn an_entry_of_another_epoch_is_not_taken_for_the_evicted_one() {
+    let (mut log, mut other) = (Log::new(0), Log::new(0));
+    log.append(2, 1);
+    log.evict();
+    other.append(1, 1);
+    log.wal = other.wal;
+    assert_eq!(log.tail.read(Index(2), usize::MAX), None);
+    assert_eq!(
+        log.serve().expect_err("the entry is missing").to_string(),
+        format!(
+            "entry {} is missing from records {1} to {1}, to which it was written",
+            Index(2),
+            Lsn(1)
+        )
+    );
+}
+
+#[test]
+fn a_paused_application_gets_no_entries_even_if_they_were_read_for_a_follower() {
+    let mut log = Log::new(0);
+    log.append(1, 1);
+    log.evict();
+    log.tail.eviction().pause_delivery(true);
+    let deliver = |log: &mut Log| log.tail.deliver(Index(1), Index(3), drop);
+    assert_eq!(deliver(&mut log), Index::ZERO);
+    assert!(log.tail.eviction().wanted().is_none());
+    assert_eq!(log.tail.read(Index(1), usize::MAX), None);
+    log.serve().expect("the WAL has every entry");
+    assert_eq!(
+        log.tail.read(Index(1), usize::MAX).as_ref(),
+        log.wal.first()
+    );
+    assert_eq!(deliver(&mut log), Index::ZERO);
+    log.tail.eviction().pause_delivery(false);
+    assert_eq!(deliver(&mut log), Index(3));
+}

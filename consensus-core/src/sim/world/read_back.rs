@@ -1,0 +1,44 @@
+//! Reads evicted log entries back from a node's disk.
+
+use super::World;
+use crate::{Algorithm, Violation};
+use alloc::format;
+
+/// From this seed on, two in four seeds limit the memory of logs to a few entries. Lower seeds,
+/// which tests and bug reports name, keep their traces.
+const SMALL_MEMORY_SEEDS: u64 = 10_000;
+
+/// The memory limit of every log in the run of `seed`.
+pub(super) const fn log_memory(seed: u64) -> usize {
+    const LIMITS: [usize; 5] = [0, 300, 800, 1_500, 3_000];
+    match seed >= SMALL_MEMORY_SEEDS && seed % 4 < 2 {
+        true => LIMITS[(seed / 4 % LIMITS.len() as u64) as usize],
+        false => usize::MAX,
+    }
+}
+
+impl<A: Algorithm> World<A> {
+    /// Performs the read that a node's protocol is waiting for, and returns whether there was one.
+    ///
+    /// # Errors
+    /// If the protocol has evicted an entry that a crash could lose, or has released its record.
+    pub(super) fn read_back(&mut self, place: usize) -> Result<bool, Violation> {
+        let node = &mut self.nodes[place];
+        let process = node.process.as_mut();
+        let Some(eviction) = process.and_then(|process| process.protocol.eviction()) else {
+            return Ok(false);
+        };
+        let Some(mut read) = eviction.wanted() else {
+            return Ok(false);
+        };
+        for run in node.disk.readable(read.records()).filter_map(A::entries) {
+            read.add(run);
+        }
+        self.reads_back += 1;
+        eviction.load(&read).map_err(|missing| Violation {
+            property: "evicted entries are on disk",
+            detail: format!("node {}: {missing}", node.id),
+        })?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,190 @@
+//! Locates records in the segments, and reads them back while the log is being written.
+
+use super::{
+    FileSystem,
+    kept::copy,
+    layout::{Flaw, Frame, GroupHeader, align, segment_name},
+};
+use crate::{
+    GroupId, Lsn,
+    storage::{DiskFailure, RecordReader, Recovered, files::Files},
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    format, io,
+    ops::Range,
+    path::{Path, PathBuf},
+    string::ToString,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    vec::Vec,
+};
+
+/// The length of an extent in a log with one protocol group. It grows with the number of groups,
+/// each of which has its own extents, to keep the index small.
+const EXTENT_BYTES: u64 = 256 << 10;
+const EXTENT_BYTES_MAX: u64 = 4 << 20;
+
+/// Consecutive write groups in one segment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Location {
+    pub(super) segment: u64,
+    /// The segment's checksum seed.
+    pub(super) seed: u32,
+    pub(super) bytes: Range<u64>,
+}
+
+/// The unit of reading: the location of a protocol group's records up to `last`.
+#[derive(Clone, Debug)]
+struct Extent {
+    last: Lsn,
+    location: Location,
+}
+
+#[derive(Debug, Default)]
+struct GroupIndex {
+    /// Oldest first.
+    extents: VecDeque<Extent>,
+    released: Lsn,
+}
+
+/// A sparse index of the durable records, shared by the writer and the readers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecordIndex(Arc<Mutex<BTreeMap<GroupId, GroupIndex>>>);
+
+impl RecordIndex {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupIndex>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that the write group at `location` holds the records of `group` up to `last`.
+    pub(super) fn append(&self, group: GroupId, last: Lsn, location: &Location) {
+        let mut groups = self.lock();
+        let length_max = (EXTENT_BYTES * groups.len() as u64).min(EXTENT_BYTES_MAX);
+        let extents = &mut groups.entry(group).or_default().extents;
+        match extents.back_mut() {
+            // A write group may have several frames of one protocol group, and is never split.
+            Some(extent)
+                if extent.location.segment == location.segment
+                    && (location.bytes.end == extent.location.bytes.end
+                        || location.bytes.end - extent.location.bytes.start <= length_max) =>
+            {
+                (extent.last, extent.location.bytes.end) = (last, location.bytes.end);
+            }
+            _ => extents.push_back(Extent {
+                last,
+                location: location.clone(),
+            }),
+        }
+    }
+
+    pub(super) fn release(&self, group: GroupId, before: Lsn) {
+        let mut groups = self.lock();
+        let index = groups.entry(group).or_default();
+        index.released = index.released.max(before);
+        let is_released = |extent: &mut Extent| extent.last < before;
+        while index.extents.pop_front_if(is_released).is_some() {}
+    }
+
+    fn first(&self, group: GroupId) -> Lsn {
+        let released = self.lock().get(&group).map(|index| index.released);
+        released.unwrap_or_default().max(Lsn(1))
+    }
+
+    /// The oldest extent with a record from `from` on.
+    fn find(&self, group: GroupId, from: Lsn) -> Option<Extent> {
+        let groups = self.lock();
+        let extents = &groups.get(&group)?.extents;
+        let position = extents.partition_point(|extent| extent.last < from);
+        extents.get(position).cloned()
+    }
+}
+
+/// Reads the records of an open log.
+pub(super) struct Reader {
+    pub(super) files: Arc<dyn FileSystem>,
+    pub(super) dir: PathBuf,
+    pub(super) index: RecordIndex,
+}
+
+impl Reader {
+    fn read_bytes(&self, path: &Path, range: &Range<u64>) -> io::Result<Vec<u8>> {
+        let file = Files(&*self.files).open(path)?;
+        let mut bytes = std::vec![0; (range.end - range.start) as usize];
+        let mut filled = 0;
+        while filled < bytes.len() {
+            match file.read_at(&mut bytes[filled..], range.start + filled as u64)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => filled += count,
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Reads the records of `group` from `from` on in one extent, and verifies their checksums.
+    fn read_extent(
+        &self,
+        group: GroupId,
+        from: Lsn,
+        location: &Location,
+    ) -> Result<Vec<Recovered>, DiskFailure> {
+        let path = self.dir.join(segment_name(location.segment));
+        let failure = |reason| DiskFailure::Broken {
+            operation: "read",
+            file: path.display().to_string(),
+            reason,
+        };
+        let bytes = self.read_bytes(&path, &location.bytes);
+        let bytes = bytes.map_err(|error| failure(error.to_string()))?;
+        let (mut frames, mut position) = (Vec::new(), 0);
+        while position < bytes.len() as u64 {
+            let offset = location.bytes.start + position;
+            let header = GroupHeader::decode_at(&bytes[position as usize..], offset, location.seed);
+            let length = header.and_then(|header| {
+                header.frames(&bytes, position, &mut frames)?;
+                Ok(header.length)
+            });
+            position += align(length.map_err(|flaw| match flaw {
+                Flaw::Bytes(what) | Flaw::Content(what) => {
+                    failure(format!("{what}, at byte {offset}"))
+                }
+                Flaw::Version(version) => failure(format!("version {version} at byte {offset}")),
+            })?);
+        }
+        let mut records = Vec::new();
+        for frame in frames {
+            if let Frame::Records {
+                group: owner,
+                first,
+                at,
+                ends,
+            } = frame
+                && owner == group
+                && first.0 + ends.len() as u64 > from.0
+            {
+                copy(group, first, &bytes[at as usize..], &ends, &mut records);
+            }
+        }
+        records.retain(|record| record.lsn >= from);
+        Ok(records)
+    }
+}
+
+impl RecordReader for Reader {
+    fn first(&self, group: GroupId) -> Lsn {
+        self.index.first(group)
+    }
+
+    fn read(&self, group: GroupId, from: Lsn) -> Result<Vec<Recovered>, DiskFailure> {
+        loop {
+            let from = from.max(self.first(group));
+            let Some(extent) = self.index.find(group, from) else {
+                return Ok(Vec::new());
+            };
+            match self.read_extent(group, from, &extent.location) {
+                // The extent was released during the read, and its segment may have been deleted.
+                Err(_) if self.first(group) > extent.last => {}
+                read => return read,
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Reading records from a log that is open, and opening a log that does not fit into memory.
+
+use crate::{
+    simulated::{dir, fill, formatted, open, payload},
+    support::{Folder, GROUP, Reports, WHO, batch, contents, quiet},
+};
+use consensus_core::{
+    GroupId, Lsn,
+    storage::{
+        Disk, GroupRecords,
+        wal::{self, Wal},
+    },
+};
+use std::{fs::OpenOptions, ops::RangeInclusive, os::unix::fs::FileExt, sync::Arc};
+
+fn assert_has(records: &GroupRecords, lsns: RangeInclusive<u64>) {
+    let records: Vec<_> = records.iter().collect::<Result<_, _>>().unwrap();
+    let expected: Vec<_> = lsns.map(|lsn| (lsn, payload(lsn))).collect();
+    assert!(contents(&records) == expected);
+}
+
+#[test]
+fn records_are_read_back_across_segments_and_restarts_until_they_are_released() {
+    let (disk, other) = (formatted(), GroupId(9));
+    let (mut opened, reports) = open(&disk);
+    for lsn in 1..=40 {
+        opened.wal.append(batch(other, lsn, &[b"other"]));
+        fill(&mut opened, &reports, lsn..=lsn);
+    }
+    let reader = opened.wal.reader().unwrap();
+    assert_has(
+        &GroupRecords::on_disk(reader.clone(), GROUP, Lsn(40)),
+        1..=40,
+    );
+    opened.wal.release(GROUP, Lsn(18));
+    assert_eq!(reader.read(GROUP, Lsn(3)).unwrap()[0].lsn, Lsn(18));
+    assert_eq!(reader.read(GROUP, Lsn(41)).unwrap(), []);
+    drop(opened);
+
+    for (bytes_max, is_on_disk) in [(2_000, true), (1 << 20, false)] {
+        let (files, reports) = (Arc::new(disk.clone()), Reports::default());
+        let (_opened, records) =
+            Wal::open_within(files, dir(), WHO, quiet(), reports, bytes_max).unwrap();
+        assert_eq!(records[&GROUP].is_on_disk(), is_on_disk);
+        assert_has(&records[&GROUP], 18..=40);
+        assert!(!records[&other].is_on_disk() && records[&other].iter().count() == 40);
+    }
+}
+
+#[test]
+fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
+    let (folder, reports) = (Folder::new("read-back"), Reports::default());
+    wal::format(folder.path(), WHO).unwrap();
+    let mut opened = Wal::open(folder.path(), WHO, quiet(), reports.clone()).unwrap();
+    fill(&mut opened, &reports, 1..=3);
+    let place = &wal::places(folder.path()).unwrap()[1];
+    let file = OpenOptions::new().write(true).open(&place.file).unwrap();
+    file.write_all_at(&[0], place.offset).unwrap();
+    let read = opened.wal.reader().unwrap().read(GROUP, Lsn(2));
+    let error = read.unwrap_err().to_string();
+    let is_named = error.contains(&*place.file.to_string_lossy());
+    assert!(is_named && error.contains("checksum"), "{error}");
+}
