@@ -285,7 +285,7 @@ impl ClusterDir {
     }
 
     /// The same cluster, whose nodes take a snapshot after so many bytes of commands in place of 64 MiB. For a large
-    /// state it is at least half the state's size.
+    /// state it is at least 1.5 times the state's size.
     #[must_use]
     pub const fn with_snapshot_every(mut self, bytes: usize) -> Self {
         self.snapshot_bytes = bytes;
@@ -297,7 +297,6 @@ impl ClusterDir {
     pub fn log_limits(&self) -> replicated_log::Limits {
         replicated_log::Limits {
             snapshot_bytes: self.snapshot_bytes,
-            snapshot_growth_percent: 50,
             ..replicated_log::Limits::default()
         }
     }

@@ -7,7 +7,7 @@ use alloc::{
     vec::Vec,
 };
 use consensus_core::{
-    Algorithm, Boot, Contract, Dependency, Members, NodeId, Timeouts,
+    Algorithm, Boot, Contract, Dependency, Lsn, Members, NodeId, Timeouts,
     contract::atomic_commit::Unresolved,
     service::{atomic_commit::CommitService, locks::LockPolicy},
     sharded::CommitAlgorithm,
@@ -75,6 +75,11 @@ impl Algorithm for TwoPhase {
         let waits = |options: &Options| (options.resend, options.inquire, options.vote_rounds);
         let limit = Timeouts::fixed("resend", options.resend, options.resend / 2);
         Some(limit.stretched_when(waits(options) == waits(&defaults)))
+    }
+
+    fn checkpoint(&self) -> Option<(Lsn, usize)> {
+        let (state, at) = self.participant.checkpoint.as_ref()?;
+        Some((at.lsn()?, state.len()))
     }
 
     fn describe(&self) -> String {

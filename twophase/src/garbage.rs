@@ -26,6 +26,10 @@ impl At {
         self.0 = IgnoredInEq(Some(self.0.map_or(lsn, |at| at.min(lsn))));
     }
 
+    pub(crate) const fn lsn(self) -> Option<Lsn> {
+        self.0.0
+    }
+
     fn is_before(self, before: Lsn) -> bool {
         self.0.is_some_and(|at| at < before)
     }

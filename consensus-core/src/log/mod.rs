@@ -3,6 +3,7 @@
 //! the [`Eviction`] that bounds its memory.
 
 mod eviction;
+pub(crate) mod growth;
 mod run;
 mod spent;
 mod tail;

@@ -25,7 +25,8 @@ pub struct Options<H: Hosting> {
     pub reclaim_every: usize,
     /// How many entries of the group's log a replica applies before it takes a snapshot and drops
     /// them.
-    /// At least 1. Default: 16,384.
+    /// At least 1. Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits
+    /// until those entries amount to 1.5 times its size.
     pub compact_every: usize,
     /// Maximum snapshot bytes per message; at least 1, and at most an eighth of the transport's
     /// message size limit. Smaller parts are used on a link where one would take more than a second
@@ -44,7 +45,7 @@ impl<H: Hosting> Default for Options<H> {
             outer: Default::default(),
             replicas: None,
             reclaim_every: 16_384,
-            compact_every: 16_384,
+            compact_every: super::COMPACT_EVERY,
             snapshot_part: 1 << 20,
             #[cfg(feature = "faults")]
             unproven: false,

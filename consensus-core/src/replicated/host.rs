@@ -69,6 +69,8 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) fresh: usize,
     /// Bytes that it wrote anew then.
     pub(super) rewritten: usize,
+    /// Bytes of commands since this replica's newest snapshot.
+    pub(super) uncompacted: usize,
     /// The disk has asked for everything before this record to be released.
     reclaimed: Lsn,
     pub(super) role: Role<P>,
@@ -246,6 +248,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             applied_epoch: Epoch::ZERO,
             fresh: 0,
             rewritten: 0,
+            uncompacted: 0,
             reclaimed: Lsn::ZERO,
             role: Role::Idle,
             leader: None,

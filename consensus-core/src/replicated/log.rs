@@ -6,7 +6,7 @@ use super::{
     proposals::Reached,
 };
 use crate::{Boot, DecodeError, Decoder, Field, Lsn, NodeId, Wire};
-use alloc::vec::Vec;
+use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
 /// The host that began an incarnation: its machine, the machine's own incarnation, and the attempt
@@ -33,6 +33,9 @@ pub(super) struct Log<R> {
     pub(super) last: Lsn,
     /// The records that have not been released.
     pub(super) records: Vec<(Lsn, R)>,
+    /// The encoded size of each of `records`, and the sum.
+    sizes: VecDeque<usize>,
+    bytes: usize,
     begun: Begun,
 }
 
@@ -43,6 +46,8 @@ impl<R> Default for Log<R> {
             holder: None,
             last: Lsn::ZERO,
             records: Vec::new(),
+            sizes: VecDeque::new(),
+            bytes: 0,
             begun: Begun::default(),
         }
     }
@@ -54,9 +59,14 @@ impl<R: Wire> Log<R> {
         (self.last, self.begun.0.len())
     }
 
+    /// The size of the records that have not been released, which is about that of a snapshot.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Encodes the whole log.
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(self.bytes + 16 * self.records.len());
         self.run.put(&mut out);
         self.holder.is_some().put(&mut out);
         if let Some((node, boot, attempt)) = self.holder {
@@ -91,6 +101,7 @@ impl<R: Wire> Log<R> {
         };
         let last = Field::take(&mut input)?;
         let records = Vec::<(Lsn, Bytes)>::take(&mut input)?;
+        let sizes: VecDeque<_> = records.iter().map(|(_, record)| record.len()).collect();
         let records = records.into_iter();
         let records = records.map(|(lsn, record)| Ok((lsn, R::decode(record)?)));
         let begun = match input.remaining() {
@@ -102,6 +113,8 @@ impl<R: Wire> Log<R> {
             holder,
             last,
             records: records.collect::<Result<_, DecodeError>>()?,
+            bytes: sizes.iter().sum(),
+            sizes,
             begun,
         };
         input.finish("Snapshot")?;
@@ -132,6 +145,7 @@ impl<R: Wire> Log<R> {
             Ok(Command::Release { run, before }) if run == self.run => {
                 let old = self.records.partition_point(|(lsn, _)| *lsn < before);
                 self.records.drain(..old);
+                self.bytes -= self.sizes.drain(..old).sum::<usize>();
                 Applied::Nothing
             }
             Ok(Command::Write { .. } | Command::Release { .. }) => Applied::Nothing,
@@ -155,9 +169,12 @@ impl<R: Wire> Log<R> {
     }
 
     fn write(&mut self, lsn: Lsn, record: Bytes) -> Applied {
+        let size = record.len();
         match R::decode(record) {
             Ok(record) => {
                 self.last = lsn;
+                self.sizes.push_back(size);
+                self.bytes += size;
                 self.records.push((lsn, record));
                 Applied::Wrote(lsn)
             }

@@ -132,3 +132,6 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
         None
     }
 }
+
+/// The default of [`Options::compact_every`].
+pub(crate) const COMPACT_EVERY: usize = 16_384;

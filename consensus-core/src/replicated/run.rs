@@ -1,7 +1,7 @@
 //! Leadership rules: which machine may host, and when an incarnation begins and ends.
 
 use super::{
-    Timer,
+    COMPACT_EVERY, Timer,
     command::Command,
     host::{Host, LogAlgorithm},
     hosted::{Ask, Hosted},
@@ -10,7 +10,7 @@ use super::{
 use crate::{
     Algorithm, Boot, Effects, Epoch, Index, Input, Lsn, NodeId, Protocol, Time, Token, Wire,
     contract::replicated_log::{Event, MemberChange, Request},
-    log::{Commands, EntryKind, Run},
+    log::{Commands, EntryKind, Run, growth},
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::{ops::RangeInclusive, time::Duration};
@@ -19,6 +19,9 @@ use core::{ops::RangeInclusive, time::Duration};
 const LAZY: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(100);
 /// The hosted node is asked to reclaim after this many bytes of commands.
 const RECLAIM_BYTES: usize = 16 << 20;
+/// The hosted node's log may be this many times as long as the interval between its checkpoints. It
+/// holds two checkpoints and the commits between them until the older one is released.
+const CHECKPOINT_INTERVALS_MAX: usize = 4;
 /// How long a leader whose proposal was rejected waits before it proposes a new incarnation.
 const AGAIN: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(60);
 
@@ -194,9 +197,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         (self.applied, self.applied_epoch) = (run.last(), run.epoch());
         self.fresh += run.payload_bytes();
-        if self.applied.0 - self.compacted().0.min(self.applied.0)
-            >= self.config.compact_every as u64
-        {
+        self.uncompacted += run.payload_bytes();
+        let entries = self.applied.0.saturating_sub(self.compacted().0);
+        // A snapshot copies the hosted node's whole log. If that is large, this condition first
+        // holds just after a release, when the copy is smallest.
+        let is_proportionate = self.uncompacted >= growth::by_default(self.log.bytes());
+        // An interval below the default was chosen to keep the log short, whatever that costs.
+        let every = self.config.compact_every;
+        if entries >= every as u64 && (is_proportionate || every < COMPACT_EVERY) {
             self.compact(effects);
         }
     }
@@ -294,6 +302,21 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let Role::Hosting(hosted) = &mut self.role else {
             return;
         };
+        // Every commit after a checkpoint is live, and large checkpoints are far apart. Reclaiming
+        // half of the log would rewrite the checkpoint and those commits again and again, so
+        // reclaim exactly up to the checkpoint. If the log grows without a new checkpoint, as with
+        // transactions that abort, fall back to the general rule.
+        if let Some((checkpoint, size)) = hosted.protocol.checkpoint()
+            && self.log.bytes() < CHECKPOINT_INTERVALS_MAX * growth::by_default(size)
+        {
+            let has_older = records.first().is_some_and(|(lsn, _)| *lsn < checkpoint);
+            if has_older && self.log.last >= checkpoint.max(hosted.reclaim) {
+                (self.fresh, self.rewritten) = (0, 0);
+                hosted.handle(now, Input::Reclaim(checkpoint));
+                hosted.reclaim = hosted.last().next();
+            }
+            return;
+        }
         // Count bytes as well as records, because a snapshot holds them all. Rewritten bytes count
         // as fresh too, so require twice their size, or each reclaim would trigger the next.
         let enough = RECLAIM_BYTES.max(2 * self.rewritten);

@@ -96,6 +96,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         if self.applied <= self.compacted() || !self.unwritten.is_empty() {
             return;
         }
+        self.uncompacted = 0;
         let state = self.log.encode();
         let (node, boot) = (u128::from(self.config.node.0), u128::from(self.boot.0));
         // `members` may stand in an entry after the snapshot. The group's protocol replaces it by the
@@ -279,7 +280,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 manifest.id
             );
         };
-        self.log = log;
+        (self.log, self.uncompacted) = (log, 0);
         self.restored += 1;
         (self.applied, self.applied_epoch) = (manifest.index, manifest.epoch);
         if let Some((node, ..)) = self.log.holder {

@@ -150,10 +150,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Alone on its disk, a group whose state is larger than its log would write more than it gives back.
         let disk = &self.records.disk;
         let pays = disk.is_shared() || disk.length().is_none_or(|length| length > reports.size());
-        if pays
-            && (is_old || self.housekeeping.is_quiet(now, self.records.bytes))
-            && self.housekeeping.may_ask_for_snapshot(now)
-        {
+        let is_due = pays && (is_old || self.housekeeping.is_quiet(now, self.records.bytes));
+        // Between two snapshots the log grows in proportion to the state. Take the next snapshot
+        // early, while there is still space for it: the last one plus the whole log, at worst.
+        let needed = reports.size() + disk.length().unwrap_or(0);
+        let lacks_space = || disk.free().is_some_and(|free| free < needed + needed / 4);
+        if (is_due || lacks_space()) && self.housekeeping.may_ask_for_snapshot(now) {
             reports.shorten_log();
         }
     }

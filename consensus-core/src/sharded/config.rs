@@ -31,7 +31,8 @@ pub struct Options<G: LogAlgorithm, C: CommitAlgorithm> {
     /// Default: 16,384.
     pub reclaim_every: usize,
     /// Entries of a group's log that a replica applies before it takes a snapshot and drops them; at least 1.
-    /// Default: 16,384.
+    /// Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits until those
+    /// entries amount to 1.5 times its size.
     pub compact_every: usize,
     /// Bytes of a snapshot in one message; at least 1. On a link on which these take longer than a second or two, there are
     /// fewer. Default: 1 MiB.
@@ -50,7 +51,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Default for Options<G, C> {
             commit: Default::default(),
             store: Limits::default(),
             reclaim_every: 16_384,
-            compact_every: 16_384,
+            compact_every: crate::replicated::COMPACT_EVERY,
             snapshot_part: 1 << 20,
             #[cfg(feature = "faults")]
             fault: None,

@@ -47,11 +47,16 @@ pub struct Bank {
     /// been in flight when the last checkpoint was taken.
     covered: BTreeSet<Transaction>,
     checkpoint_every: usize,
+    /// The size of the last checkpoint.
+    checkpoint_bytes: usize,
 }
+
+/// Roughly the log space that one commit takes.
+const COMMIT_BYTES: usize = 128;
 
 impl Bank {
     /// Creates a bank whose accounts all hold `initial`, and that requests a checkpoint after every
-    /// `checkpoint_every` commits.
+    /// `checkpoint_every` commits, or less often if checkpoints are large.
     #[must_use]
     pub fn new(node: NodeId, initial: i64, policy: LockPolicy, checkpoint_every: usize) -> Self {
         Self {
@@ -63,6 +68,7 @@ impl Bank {
             applied: BTreeSet::new(),
             covered: BTreeSet::new(),
             checkpoint_every,
+            checkpoint_bytes: 0,
         }
     }
 
@@ -213,16 +219,19 @@ impl Resource for Bank {
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
-        if self.applied.len() < self.checkpoint_every {
+        let commits_min = crate::log::growth::by_default(self.checkpoint_bytes) / COMMIT_BYTES;
+        if self.applied.len() < self.checkpoint_every.max(commits_min) {
             return None;
         }
         self.covered = core::mem::take(&mut self.applied);
         let mut out = Vec::new();
         self.holdings().0.put(&mut out);
+        self.checkpoint_bytes = out.len();
         Some(out.into())
     }
 
     fn restore(&mut self, state: Bytes) {
+        self.checkpoint_bytes = state.len();
         if let Ok(changed) = Vec::<Update>::take(&mut Decoder::new(state)) {
             self.changed = changed.into_iter().map(|u| (u.account, u.delta)).collect();
         }

@@ -2,7 +2,7 @@
 
 #[cfg(doc)]
 use super::{LogService, Refusal};
-use crate::apps::churn::Churn;
+use crate::{apps::churn::Churn, log::growth};
 
 /// Limits of a [`LogService`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,7 +28,8 @@ pub struct Limits {
     /// Default: 0, which disables automatic snapshots, for drivers that cannot store them.
     pub snapshot_bytes: usize,
     /// A snapshot also waits until the applied bytes reach this percentage of the last snapshot's
-    /// size. This keeps a steadily growing state from being rewritten too often. Default: 0.
+    /// size, if that is 1 MiB or more. This keeps the cost of snapshots proportional to the bytes
+    /// written. Default: 150.
     pub snapshot_growth_percent: u8,
     /// For simulations: leadership transfers and membership changes that the service requests on
     /// its own. Default: none.
@@ -43,7 +44,7 @@ impl Default for Limits {
             sessions_max: 100_000,
             reads_anywhere: false,
             snapshot_bytes: 0,
-            snapshot_growth_percent: 0,
+            snapshot_growth_percent: growth::PERCENT_DEFAULT,
             unrest: Churn::default(),
         }
     }

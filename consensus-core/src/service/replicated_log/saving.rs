@@ -51,8 +51,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     pub(super) fn saved(&mut self, size: u64) {
-        let share = size / 100 * u64::from(self.limits.snapshot_growth_percent);
-        self.growth = usize::try_from(share).unwrap_or(usize::MAX);
+        self.growth = crate::log::growth::before_rewrite(size, self.limits.snapshot_growth_percent);
     }
 
     /// The state and the sessions as of [`applied`](Self::applied), in chunks.

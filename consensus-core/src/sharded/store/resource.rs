@@ -9,6 +9,7 @@ use crate::{
         refusal::LOCKED,
     },
     contract::atomic_commit::{Transaction, Vote},
+    log::growth,
     wire::kept,
 };
 use alloc::{
@@ -25,8 +26,10 @@ const WRITES_MAX: usize = 8 << 20;
 /// Transactions whose reads are remembered until the machine that called them asks, and bytes of what they have read.
 const SEEN_MAX: usize = 256;
 const SEEN_BYTES: usize = 64 << 20;
-/// Bytes written between two checkpoints, at least.
+/// After this many bytes of log, a checkpoint is due however few commits there were.
 const CHECKPOINT_BYTES: usize = 8 << 20;
+/// Roughly the log space that a commit takes in addition to its keys and values.
+const COMMIT_BYTES: usize = 128;
 
 /// One shard's part of a transaction, as it is sent with the prepare.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -129,7 +132,7 @@ pub struct Store {
     checkpoint_every: usize,
     /// Bytes of one value. A message between machines has room for it, and for its version.
     value_bytes_max: usize,
-    /// Bytes written since the last checkpoint, and its size.
+    /// The bytes of log that commits have taken since the last checkpoint, and its size.
     fresh: usize,
     covers: usize,
     /// The clients of `calls` in the order in which their calls were recorded. Not in that of the transactions' numbers:
@@ -463,6 +466,7 @@ impl Resource for Store {
             && self.applied.insert(transaction)
         {
             let version = Some(transaction);
+            self.fresh += COMMIT_BYTES;
             for (key, value) in redo.writes {
                 self.fresh += key.len() + value.as_ref().map_or(0, Bytes::len);
                 // A slice, however long, would keep all other values of the record.
@@ -490,9 +494,8 @@ impl Resource for Store {
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
-        // Few long values are as much as many short ones, but a large state is not written again for each of them.
-        let is_long = self.fresh >= CHECKPOINT_BYTES.max(self.covers);
-        if self.applied.len() < self.checkpoint_every && !is_long {
+        let is_due = self.applied.len() >= self.checkpoint_every || self.fresh >= CHECKPOINT_BYTES;
+        if !is_due || self.fresh < growth::by_default(self.covers) {
             return None;
         }
         self.covered = core::mem::take(&mut self.applied);
@@ -509,6 +512,7 @@ impl Resource for Store {
 
     fn restore(&mut self, state: Bytes) {
         type State = (Vec<(Bytes, Item)>, Vec<(ClientId, (Sequence, Told))>);
+        (self.fresh, self.covers) = (0, state.len());
         if let Ok((items, calls)) = decode::<State>(state) {
             let items = items.into_iter().map(|(key, mut item)| {
                 item.value = item.value.as_deref().map(Bytes::copy_from_slice);

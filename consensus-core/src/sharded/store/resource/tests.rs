@@ -178,3 +178,23 @@ fn a_long_key_and_the_longest_value_are_refused_together() {
     let reason = refusal::TOO_LARGE.into();
     assert_eq!(put(2, 101), Vote::No { reason });
 }
+
+#[test]
+fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them() {
+    let (mut store, mut checkpoints) = (empty(10), Vec::new());
+    let value = Bytes::from(alloc::vec![7; 16 << 10]);
+    for sequence in 1..=1_500_u64 {
+        let key = Bytes::copy_from_slice(&(sequence % 200).to_le_bytes());
+        let value = value.clone();
+        let redo = prepare_steps(&mut store, sequence, alloc::vec![Step::Put { key, value }]);
+        store.commit(transaction(sequence), redo, &mut Votes::new());
+        checkpoints.extend(store.checkpoint().map(|state| (sequence, state.len())));
+    }
+    // From here on the state has its full size.
+    checkpoints.retain(|(sequence, _)| *sequence > 500);
+    let bytes: usize = checkpoints.iter().map(|(_, bytes)| bytes).sum();
+    assert!(
+        checkpoints.len() >= 2 && bytes < 1_000 * value.len(),
+        "{checkpoints:?}"
+    );
+}
