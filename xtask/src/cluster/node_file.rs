@@ -28,6 +28,7 @@ pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[S
         snapshot_bytes: plan.snapshot_bytes,
         election_timeout: plan.election_timeout.map(Into::into),
         calls_open: None,
+        log_memory: None,
         clients: None,
         preferred_leaders: Vec::new(),
         monitor: None,

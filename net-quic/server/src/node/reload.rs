@@ -3,7 +3,7 @@
 //! | what | when it is in force |
 //! |---|---|
 //! | certificate, key, authority, revoked certificates | for new connections; see [`identity_reload`](super::identity_reload) |
-//! | addresses of `[[peer]]`, `preferred_leaders`, `snapshot_bytes`, `calls_open`, `commit_delay` | at once |
+//! | addresses of `[[peer]]`, `preferred_leaders`, `snapshot_bytes`, `log_memory`, `calls_open`, `commit_delay` | at once |
 //! | `election_timeout` | a longer one at once, a shorter one after ten seconds |
 //! | `algorithm`, `node`, `disk`, `joins`, `groups`, `shards`, the nodes of `[[peer]]` | never: the node's log says so |
 //! | everything else | at the next start; the node's log names what has changed |
@@ -18,6 +18,7 @@ use super::{
 };
 use consensus_core::{
     NodeId,
+    log::Eviction,
     runtime::{self, Leases, Runnable},
 };
 use consensus_node_core::registry::Registry;
@@ -72,6 +73,11 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
         config.snapshot_bytes = new.snapshot_bytes;
         tracing::warn!("snapshot_bytes = {bytes} is in force");
     }
+    if new.log_memory != config.log_memory {
+        config.log_memory = new.log_memory;
+        limit_log_memory(node, config);
+        tracing::warn!("the new log_memory is in force");
+    }
     if new.calls_open != config.calls_open {
         let calls = new.calls_open;
         let calls = calls.unwrap_or_else(|| runtime::Options::default().calls_open);
@@ -85,6 +91,16 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
         config.commit_delay = new.commit_delay;
         delay_commits(node, config);
         tracing::warn!("the new commit_delay is in force");
+    }
+}
+
+/// Applies the configured memory limit to every replicated log.
+pub(super) fn limit_log_memory<A: Runnable>(node: &Replicas<A>, config: &Config) {
+    let bytes = config.log_memory.map_or(Eviction::BYTES_DEFAULT, |bytes| {
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    });
+    for replica in node.all() {
+        replica.set_log_memory(bytes);
     }
 }
 

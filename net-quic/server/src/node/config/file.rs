@@ -74,6 +74,9 @@ impl Config {
         if self.calls_open == Some(0) {
             problems.push("calls_open = 0: the node would refuse every call".to_owned());
         }
+        if let Some(bytes) = self.log_memory.filter(|bytes| *bytes < 1 << 20) {
+            problems.push(format!("log_memory = {bytes}: use at least \"1MiB\""));
+        }
         if self.clients == Some(0) {
             problems.push("clients = 0: the node would turn every client away".to_owned());
         }

@@ -37,6 +37,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 /// snapshot_bytes = "64MiB"            # of raft and multipaxos: commands between two snapshots
 /// election_timeout = "2s"             # of raft and multipaxos; left out, it follows the round trip
 /// clients = 4096                      # clients that may be connected at a time; left out, 1024, and 512 of one certificate
+/// log_memory = "32MiB"                # of raft and multipaxos: entries of each log that stay in memory
 /// calls_open = 65536                  # calls that each group works on at most; more are refused as busy
 /// preferred_leaders = [2, 1]          # of raft and multipaxos: nodes that should lead, the best first
 /// monitor = "127.0.0.1:9464"          # metrics, readiness and liveness over HTTP; left out, there are none
@@ -105,6 +106,13 @@ pub struct Config {
         skip_serializing_if = "Option::is_none"
     )]
     pub calls_open: Option<usize>,
+    /// Bytes of each replicated log that stay in memory. None: the default of the library.
+    #[serde(
+        default,
+        deserialize_with = "units::some_size",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub log_memory: Option<u64>,
     /// Clients that may be connected at a time, whatever certificate they use. None: the defaults of the network.
     #[serde(
         default,

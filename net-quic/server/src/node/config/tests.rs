@@ -139,7 +139,9 @@ fn a_wrong_file_is_one_line_that_says_what_and_where() {
 fn values_take_the_units_of_flags() {
     let lines =
         "snapshot_bytes = \"64MiB\"\nclients = \"2k\"\ncalls_open = 1_000\nidle_poll = \"1.5 us\"";
+    let lines = format!("log_memory = \"8MiB\"\n{lines}");
     let config = read("units", &format!("{lines}{GOOD}")).expect("it is good");
+    assert_eq!(config.log_memory, Some(8 << 20));
     assert_eq!(config.snapshot_bytes, 64 << 20);
     assert_eq!(
         (config.clients, config.calls_open),

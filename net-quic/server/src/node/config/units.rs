@@ -47,6 +47,11 @@ pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> 
     quantity::size(&text(from)?).map_err(in_quotes::<D>)
 }
 
+/// A [`size`] for an optional key.
+pub(super) fn some_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    size(from).map(Some)
+}
+
 /// A count: `4096` or `"4k"`.
 pub(super) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
     let count = quantity::count(&text(from)?).map_err(in_quotes::<D>)?;
