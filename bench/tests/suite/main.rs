@@ -14,6 +14,7 @@ mod log_length;
 mod long_links;
 mod malicious;
 mod members;
+mod moved;
 mod partial;
 mod ready;
 mod real_nodes;
