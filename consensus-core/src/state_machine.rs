@@ -1,6 +1,6 @@
 //! `StateMachine`, the only trait that a user of a replicated log implements.
 
-use crate::Index;
+use crate::{Index, service::checksum::Checksum};
 use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 
@@ -71,6 +71,28 @@ pub trait StateMachine {
     /// directory is new, and stops if the state is ahead of the cluster's log.
     fn applied(&self) -> Index {
         Index::ZERO
+    }
+
+    /// For a state machine that keeps its state on disk: syncs the state, and returns the value
+    /// that [`applied`](Self::applied) will at least have after a power failure. The node then
+    /// truncates its log without copying the state, and takes a [`snapshot`](Self::snapshot) only
+    /// for a follower or a backup. Called between two batches, once per snapshot interval.
+    ///
+    /// A state that is flushed in the background may return an earlier index instead of waiting;
+    /// the log is then truncated at a later call. With the default, `None`, the log is truncated
+    /// only after a snapshot. A panic stops the node.
+    fn make_durable(&mut self) -> Option<Index> {
+        None
+    }
+
+    /// Captures the state for a checksum, which replicas compare at the same log index to detect
+    /// divergence. Called between two batches, so it should be as cheap as
+    /// [`snapshot`](Self::snapshot); the checksum is computed on another thread.
+    ///
+    /// Cover the logical content only, not the file layout or the owner. With the default, `None`,
+    /// this replica is reported as unknown.
+    fn checksum(&self) -> Option<Checksum> {
+        None
     }
 
     /// For a state machine that keeps its state on disk: where the state is, and the owner that

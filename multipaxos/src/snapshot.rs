@@ -55,6 +55,12 @@ impl MultiPaxos {
         // Without the slots that follow it, it would be of no use.
         self.sending
             .retain(|sending| sending.to != to || sending.manifest.index >= base);
+        // Nothing of a checkpoint is in flight, so the newest snapshot can take its place.
+        let newest = self.snapshot.as_ref().map(|manifest| manifest.id);
+        self.sending.retain(|sending| {
+            let id = sending.manifest.id;
+            sending.to != to || !id.is_checkpoint() || Some(id) == newest
+        });
         let known = self.sending.iter().position(|sending| sending.to == to);
         let place = match known {
             Some(place) => place,
@@ -172,6 +178,12 @@ impl MultiPaxos {
         mut manifest: Box<Manifest>,
         effects: &mut Effects<Self>,
     ) {
+        if let Some(checkpoint) = self.snapshot.as_mut().filter(|m| manifest.completes(m)) {
+            (checkpoint.id, checkpoint.size) = (manifest.id, manifest.size);
+            let manifest = checkpoint.clone();
+            effects.persist(Record::Snapshot { manifest });
+            return self.send_awaited_snapshot(effects);
+        }
         let known = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         if manifest.index <= known.max(self.slots.base()) || manifest.index > self.told {
             return;
@@ -190,7 +202,21 @@ impl MultiPaxos {
         if let Some(epoch) = self.slots.epoch(through) {
             self.slots.compact(through, epoch);
         }
+        let is_full = !manifest.id.is_checkpoint();
         self.snapshot = Some(manifest);
+        if is_full {
+            self.send_awaited_snapshot(effects);
+        }
+    }
+
+    /// Sends the new full snapshot to the nodes for which there was only a checkpoint. Waiting for
+    /// their next request would let another checkpoint replace it first.
+    fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
+        let waits =
+            |sending: &&Sending| sending.manifest.id.is_checkpoint() && sending.reached.is_none();
+        while let Some(to) = self.sending.iter().find(waits).map(|sending| sending.to) {
+            self.send_snapshot(to, effects);
+        }
     }
 
     /// Up to where slots may go: `covered`, less what is kept for replicas that are a little behind.

@@ -29,16 +29,20 @@ pub(crate) fn send_snapshot(
     why: Early,
     effects: &mut Effects<Raft>,
 ) {
-    let again = progress.offered().filter(|offered| offered.index >= base);
+    let again = progress.offered();
+    let again = again.filter(|offered| offered.index >= base && !offered.id.is_checkpoint());
     let Some(manifest) = again.or(members.snapshot()).cloned().map(Box::new) else {
         return;
     };
     progress.needs_snapshot(manifest.clone());
-    let message = Message::InstallSnapshot {
-        term,
-        manifest: manifest.clone(),
-    };
-    effects.send_early(progress.peer, message, why);
+    // A checkpoint is not announced. The event makes the application take a full snapshot.
+    if !manifest.id.is_checkpoint() {
+        let message = Message::InstallSnapshot {
+            term,
+            manifest: manifest.clone(),
+        };
+        effects.send_early(progress.peer, message, why);
+    }
     effects.emit(Event::SendSnapshot {
         to: progress.peer,
         manifest,
@@ -52,8 +56,10 @@ impl Raft {
         mut manifest: Box<Manifest>,
         effects: &mut Effects<Self>,
     ) {
-        let newest = self.members.snapshot().map_or(Index::ZERO, |m| m.index);
-        if manifest.index <= newest || manifest.index > self.told {
+        let newest = self.members.snapshot();
+        let is_newer = manifest.index > newest.map_or(Index::ZERO, |m| m.index)
+            || newest.is_some_and(|newest| manifest.completes(newest));
+        if !is_newer || manifest.index > self.told {
             return;
         }
         let Some(epoch) = self.log.epoch(manifest.index) else {
@@ -72,9 +78,28 @@ impl Raft {
         });
         self.marks.snapshot(lsn);
         let through = self.compaction_point(manifest.index);
+        let is_full = !manifest.id.is_checkpoint();
         self.members.restored(manifest);
         self.log.compact(through);
         self.marks.compacted(self.log.base(), self.log.last());
+        if is_full {
+            self.send_awaited_snapshot(effects);
+        }
+    }
+
+    /// Offers the new full snapshot to the followers for which there was only a checkpoint. Waiting
+    /// for their next probe would let another checkpoint replace it first.
+    fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
+        let why = Early::Authority(self.authority());
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        for progress in &mut leader.progress {
+            if progress.offered().is_some_and(|m| m.id.is_checkpoint()) {
+                let snapshots = (&self.members, self.log.base());
+                send_snapshot(snapshots, progress, self.term, why, effects);
+            }
+        }
     }
 
     /// Up to where the log may go: `covered`, less what is kept for followers that are a little behind

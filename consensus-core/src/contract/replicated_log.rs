@@ -130,6 +130,9 @@ pub enum Event {
     },
     /// Send a snapshot of this node to a peer that is too far behind: the newest, or the one before if part of it may have
     /// arrived there. An order for one that is on its way already changes nothing.
+    ///
+    /// A [checkpoint](SnapshotId::is_checkpoint) is never sent. The application takes a full
+    /// snapshot instead, which the protocol orders as soon as it gets [`Request::SnapshotTaken`].
     SendSnapshot {
         /// The receiver.
         to: NodeId,
@@ -253,6 +256,40 @@ impl Field for Membership {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct SnapshotId(pub u128);
 
+impl SnapshotId {
+    /// The upper 48 bits of a checkpoint's ID. A single bit would misread random IDs.
+    const CHECKPOINT: u128 = 0xc4ec_4b01_2700;
+    /// The same for a snapshot whose state is ahead of its index.
+    const AHEAD: u128 = 0xc4ec_4b01_2701;
+
+    /// The ID of the checkpoint of `node` at `index`.
+    #[must_use]
+    pub const fn of_checkpoint(node: NodeId, index: Index) -> Self {
+        Self(Self::CHECKPOINT << 80 | (node.0 as u128) << 64 | index.0 as u128)
+    }
+
+    /// Whether this is a checkpoint: a snapshot without the state, which the state machine keeps
+    /// [on its own disk](crate::StateMachine::make_durable). A checkpoint truncates the log like
+    /// any snapshot, but is of no use to another node or as a backup.
+    #[must_use]
+    pub const fn is_checkpoint(self) -> bool {
+        self.0 >> 80 == Self::CHECKPOINT
+    }
+
+    /// The ID of a snapshot whose state also has committed commands after `index`.
+    pub(crate) const fn of_state_ahead(node: NodeId, index: Index) -> Self {
+        Self(Self::AHEAD << 80 | (node.0 as u128) << 64 | index.0 as u128)
+    }
+
+    /// Whether the snapshot holds exactly the state at its index, so that a new log can start from
+    /// it. False for a checkpoint, and for a snapshot that a restarted node took for a follower
+    /// while its state on disk was ahead of the replayed log.
+    #[must_use]
+    pub const fn is_self_contained(self) -> bool {
+        !self.is_checkpoint() && self.0 >> 80 != Self::AHEAD
+    }
+}
+
 impl Field for SnapshotId {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0.to_le_bytes());
@@ -281,6 +318,14 @@ pub struct Manifest {
     pub coming: Vec<(Index, Membership)>,
     /// Bytes of the file.
     pub size: u64,
+}
+
+impl Manifest {
+    /// Whether this is a full snapshot at the index of `checkpoint`, which it then replaces.
+    #[must_use]
+    pub fn completes(&self, checkpoint: &Self) -> bool {
+        self.index == checkpoint.index && checkpoint.id.is_checkpoint() && !self.id.is_checkpoint()
+    }
 }
 
 impl Field for Manifest {

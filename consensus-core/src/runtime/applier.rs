@@ -157,6 +157,10 @@ impl<A: Algorithm> ServiceRunner<A> {
                             self.broken = Some(Broken::Now(NodeError::Restore { reason }));
                             return;
                         }
+                        if let Some(reason) = self.service.failure().map(String::from) {
+                            self.broken = Some(Broken::Now(NodeError::State { reason }));
+                            return;
+                        }
                         continue;
                     }
                     Err(reason) => {

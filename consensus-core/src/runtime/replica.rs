@@ -10,6 +10,7 @@ use crate::{
     contract::replicated_log::{Event, Request},
     service::{
         Applying, Call, CallId, Manage, Outbox, Service, SnapshotReport,
+        checksum::Checker,
         replicated_log::{Limits, LogService},
     },
 };
@@ -305,7 +306,9 @@ where
             _ => None,
         };
         Service::<P>::snapshot(&mut self.service, now, report, out);
-        if let Some((applied, epoch)) = restored {
+        if let Some((applied, epoch)) = restored
+            && Service::<P>::failure(&self.service).is_none()
+        {
             (self.progress.applied, self.progress.epoch) = (applied, epoch);
             self.sessions_max.store(self.service.sessions_max(), SeqCst);
             self.tell();
@@ -322,6 +325,10 @@ where
 
     fn set_snapshot_bytes(&mut self, bytes: usize) {
         Service::<P>::set_snapshot_bytes(&mut self.service, bytes);
+    }
+
+    fn set_checker(&mut self, checker: Arc<dyn Checker>) {
+        Service::<P>::set_checker(&mut self.service, checker);
     }
 
     fn applied(&self) -> Option<Index> {

@@ -1,6 +1,6 @@
 //! A state machine that the rest of its program can read, with or without a leader.
 
-use crate::{Index, NodeId, OnDisk, StateMachine};
+use crate::{Index, NodeId, OnDisk, StateMachine, service::checksum::Checksum};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
@@ -107,6 +107,14 @@ impl<S: StateMachine> StateMachine for Shared<S> {
 
     fn end_batch(&mut self) {
         self.state_mut().end_batch();
+    }
+
+    fn make_durable(&mut self) -> Option<Index> {
+        self.state_mut().make_durable()
+    }
+
+    fn checksum(&self) -> Option<Checksum> {
+        self.state().checksum()
     }
 
     fn on_disk(&self) -> Option<OnDisk> {

@@ -6,6 +6,7 @@
 //! Clients are therefore served by the same code everywhere.
 
 pub mod atomic_commit;
+pub mod checksum;
 pub mod external;
 mod manage;
 pub mod register;
@@ -24,7 +25,7 @@ pub use crate::apps::{bank::accounts as bank, churn::Churn, kv::store as key_val
 pub type Unrest = Churn;
 
 use crate::{ClientId, DiskId, Epoch, Index, NodeId, Protocol, Sequence, Time};
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use bytes::Bytes;
 use core::task::Waker;
 
@@ -237,6 +238,12 @@ pub trait Service<P: Protocol> {
     /// automatic snapshots. Only for services that use snapshots.
     fn set_snapshot_bytes(&mut self, bytes: usize) {
         let _ = bytes;
+    }
+
+    /// Sets the component that computes and compares [checksums](checksum) of the state. Called
+    /// before any call or event. A wrapper must forward this. Only for replicated logs.
+    fn set_checker(&mut self, checker: Arc<dyn checksum::Checker>) {
+        let _ = checker;
     }
 
     /// The index of the last applied entry of a replicated log. `None` for services of other

@@ -3,6 +3,7 @@
 
 mod apply;
 mod calls;
+mod checkpoint;
 mod consult;
 mod envelope;
 mod limits;
@@ -15,7 +16,7 @@ pub use limits::Limits;
 
 use super::{
     Answer, Applying, Call, CallId, Chunks, Manage, Outbox, Refusal, Service, SnapshotOrder,
-    SnapshotReport, manage::Manager,
+    SnapshotReport, checksum::Checker, manage::Manager,
 };
 use crate::{
     ClientId, Epoch, Index, NodeId, Protocol, Sequence, StateMachine, Time, Token,
@@ -25,10 +26,12 @@ use alloc::{
     boxed::Box,
     collections::{BTreeMap, VecDeque},
     string::String,
+    sync::Arc,
     vec::Vec,
 };
 use bytes::Bytes;
 use calls::Placed;
+use checkpoint::Checkpoints;
 use results::Results;
 use session::Sessions;
 use stored::Stored;
@@ -55,6 +58,9 @@ pub struct LogService<S> {
     machine: S,
     /// How far the state machine had applied when it was passed to this service or last restored.
     stored: Stored,
+    /// The last command of the state that this node found when it started, which the log must
+    /// reach. Zero once a snapshot has replaced that state.
+    found_at_start: Index,
     /// Set once `stored` has turned out to describe another log.
     failure: Option<String>,
     sessions: Sessions,
@@ -73,6 +79,10 @@ pub struct LogService<S> {
     growth: usize,
     /// Whether a snapshot has been requested and is to be taken as soon as possible.
     is_wanted: bool,
+    /// Whether the requested snapshot must hold the state, so that a checkpoint is not enough.
+    wants_full: bool,
+    checkpoints: Checkpoints,
+    checker: Option<Arc<dyn Checker>>,
     /// Whether the current or the next snapshot was requested in order to compact the log.
     shortens: bool,
     leader: Option<NodeId>,
@@ -106,6 +116,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         Self {
             node,
             machine,
+            found_at_start: stored.through(),
             stored,
             failure: None,
             sessions: Sessions::new(limits.sessions_max),
@@ -122,6 +133,9 @@ impl<S: StateMachine + 'static> LogService<S> {
             unsaved: Some(0),
             growth: 0,
             is_wanted: false,
+            wants_full: false,
+            checkpoints: Checkpoints::default(),
+            checker: None,
             shortens: false,
             leader: None,
             led: Epoch::ZERO,
@@ -241,7 +255,10 @@ where
         }
     }
 
-    fn event(&mut self, _now: Time, event: Event, out: &mut Outbox<P>) {
+    fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
+        if self.failure.is_some() {
+            return;
+        }
         match event {
             Event::Committed(run) => self.apply(&run, out),
             Event::Appended {
@@ -251,7 +268,7 @@ where
             } => self.place(token, first, epoch, out),
             Event::ReadReady { token, index } => {
                 // A read index covers everything that was committed before this node started.
-                if self.stored.has(index.next()) {
+                if index < self.found_at_start {
                     self.fail_as_ahead(index);
                 } else if let Some(reads) = self.reading.remove(&token) {
                     self.ready.entry(index).or_default().extend(reads);
@@ -277,6 +294,9 @@ where
                     self.members = (*members).clone();
                 }
                 self.manager.members(index, *members, self.applied, out);
+            }
+            Event::SendSnapshot { manifest, .. } if manifest.id.is_checkpoint() => {
+                self.replace_checkpoint(now, manifest.index, out);
             }
             Event::SendSnapshot { to, manifest } => {
                 out.snapshots.push(SnapshotOrder::Send {
@@ -322,19 +342,16 @@ where
     }
 
     fn keep_snapshot(&mut self, _now: Time, out: &mut Outbox<P>) {
-        self.is_wanted = true;
-        if self.unsaved.is_some() {
-            self.keep(out);
-        }
+        self.request_full(out);
     }
 
-    fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
+    fn shorten_log(&mut self, _now: Time, out: &mut Outbox<P>) {
         // The driver repeats the request while a large snapshot is being written. Do not write the
         // snapshot twice.
         let is_under_way = self.unsaved.is_none() && self.shortens;
         if self.limits.snapshot_bytes > 0 && !is_under_way {
             self.shortens = true;
-            self.keep_snapshot(now, out);
+            self.request(out);
         }
     }
 
@@ -342,7 +359,11 @@ where
         self.limits.snapshot_bytes = bytes;
     }
 
-    fn snapshot(&mut self, _now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
+    fn set_checker(&mut self, checker: Arc<dyn Checker>) {
+        self.checker = Some(checker);
+    }
+
+    fn snapshot(&mut self, now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
         match report {
             SnapshotReport::Kept(manifest) => {
                 self.saved(manifest.size);
@@ -351,7 +372,10 @@ where
                     .push(Request::SnapshotTaken(Box::new(manifest)));
             }
             // Retry once the same number of bytes has been applied again.
-            SnapshotReport::NotKept(_) => self.kept(out),
+            SnapshotReport::NotKept(id) => {
+                self.checkpoints.not_kept(now, id);
+                self.kept(out);
+            }
             SnapshotReport::Received { from, manifest } => {
                 out.requests.push(Request::SnapshotReceived {
                     from,
@@ -366,7 +390,11 @@ where
                 out.requests.push(Request::SnapshotFailed { peer, id });
             }
             SnapshotReport::Opened { manifest, chunks } => {
-                if let Err(wrong) = self.restore(chunks, out) {
+                let restored = self.restore(chunks, out);
+                if self.failure.is_some() {
+                    return;
+                }
+                if let Err(wrong) = restored {
                     panic!("the snapshot at {} is damaged: {wrong}", manifest.index);
                 }
                 assert!(

@@ -350,3 +350,47 @@ fn real_files_keep_a_snapshot_too() {
         .unwrap();
     assert_eq!(read(&open(), 5).unwrap(), large);
 }
+
+/// A node whose state is on disk reads only the first chunk when it starts.
+#[test]
+fn a_large_snapshot_is_verified_before_its_second_chunk_instead_of_on_opening() {
+    let disk = FaultyDisk::default();
+    let state = vec![Bytes::from(vec![7; 1 << 20]); 5];
+    let stored = store(&disk).keep(&manifest(5), state.clone().into_iter());
+    assert_eq!(store(&disk).manifests(), [stored.expect("there is room")]);
+    assert!(read(&store(&disk), 5) == Ok(state));
+
+    let file = the_file(&disk);
+    disk.damage(&file, |bytes| bytes[9 << 19] ^= 1);
+    let store = store(&disk);
+    assert_eq!(store.damage(), []);
+    let mut chunks = store.chunks(manifest(5).id).expect("it seems intact");
+    assert!(chunks.next().is_some());
+    let panic = catch_unwind(AssertUnwindSafe(|| chunks.next())).expect_err("it is verified");
+    let message = panic.downcast_ref::<String>().expect("it has a message");
+    assert!(message.contains(&*file.to_string_lossy()), "{message}");
+    let incoming = store.receive(&manifest(5)).expect("there is room");
+    assert!(incoming.is_some(), "an intact copy is accepted");
+}
+
+#[test]
+fn checkpoints_retire_a_full_snapshot_unless_it_is_retained() {
+    let disk = FaultyDisk::default();
+    kept(&disk, 4);
+    let full = kept(&disk, 5);
+    let store = store(&disk);
+    let checkpoint = Manifest {
+        id: SnapshotId::of_checkpoint(WHO.node, Index(6)),
+        ..manifest(6)
+    };
+    let stored = store.keep(&checkpoint, chunks(6).into_iter());
+    stored.expect("there is room");
+    let retained = store.retain_full();
+    assert_eq!(store.retire_before(checkpoint.id), Ok(1));
+    assert_eq!(store.newest_self_contained(), Some(full));
+    drop(retained);
+    assert_eq!(store.retire_before(checkpoint.id), Ok(1));
+    assert_eq!(store.newest_self_contained(), None);
+    // Earlier releases read only format version 1.
+    assert_eq!(disk.bytes(&the_file(&disk))[24..28], 2_u32.to_le_bytes());
+}

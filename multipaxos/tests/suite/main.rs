@@ -3,6 +3,7 @@
 mod agreed;
 mod behind;
 mod cancelled;
+mod checkpoints;
 mod cluster;
 mod connectivity;
 mod cost;

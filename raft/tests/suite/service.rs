@@ -14,6 +14,8 @@ use consensus_core::{
 };
 use raft::Raft;
 
+mod checkpoints;
+
 const CLIENT: ClientId = ClientId(7);
 
 struct Node<S = KeyValue> {

@@ -2,9 +2,10 @@
 
 use super::{Applying, LogService, Outbox, Refusal, envelope, session::Admission};
 use crate::{
-    Epoch, Index, Protocol, Sequence, StateMachine,
+    Epoch, Field as _, Index, Protocol, Sequence, StateMachine,
     contract::replicated_log::{Membership, Request},
     log::{EntryKind, Run},
+    service::checksum::{self, ChecksumError, Command},
 };
 use alloc::vec::Vec;
 
@@ -75,6 +76,30 @@ impl<S: StateMachine + 'static> LogService<S> {
         }
     }
 
+    #[cold]
+    fn execute_checksum(&mut self, index: Index, body: &[u8]) {
+        let Some(checker) = self.checker.clone() else {
+            return;
+        };
+        match Command::decode(body) {
+            Some(Command::Compute) => {
+                self.end_batch();
+                index.put(&mut self.result);
+                let checksum = match self.stored.has(index) {
+                    true => Err("the node restarted with a state that is past this entry"),
+                    false => match self.consult(StateMachine::checksum) {
+                        Some(Some(checksum)) => Ok(checksum),
+                        Some(None) => Err("the state machine does not implement `checksum`"),
+                        None => Err("the state machine's `checksum` panicked"),
+                    },
+                };
+                checker.compute(index, checksum.map_err(ChecksumError::new));
+            }
+            Some(Command::Compare(reference)) => checker.compare(reference),
+            None => {}
+        }
+    }
+
     /// Applies one command. Leaves any result in `self.result` instead of allocating it, because
     /// most replicas have no client to send it to.
     #[inline]
@@ -85,6 +110,9 @@ impl<S: StateMachine + 'static> LogService<S> {
         };
         if sequence == Sequence(0) {
             self.sessions.open(index, client);
+            if client == checksum::CLIENT {
+                self.execute_checksum(index, body);
+            }
             return Executed::Done;
         }
         self.applying = Some(Applying {

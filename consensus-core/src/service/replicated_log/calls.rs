@@ -7,7 +7,7 @@ use crate::{
     contract::replicated_log::{Reason, Request},
     log::Commands,
 };
-use alloc::{format, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 
 /// The maximum number of bytes to reserve for commands that have not arrived yet.
 const RESERVE_MAX: usize = 1 << 20;
@@ -97,7 +97,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         // This node has proposed the entry since it started, so its state cannot have had it before.
-        if front.epoch == epoch && self.stored.has(index) {
+        if front.epoch == epoch && index <= self.found_at_start {
             return self.fail_as_ahead(index);
         }
         let id = front.calls[(index.0 - front.first.0) as usize];
@@ -114,15 +114,18 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// commands in between without applying them.
     #[cold]
     pub(super) fn fail_as_ahead(&mut self, last: Index) {
-        let state = self.machine.on_disk().map(|state| state.location);
-        let state = state
-            .as_deref()
-            .unwrap_or("the application's state on disk");
+        let state = self.location();
         self.failure.get_or_insert(format!(
             "{state} has applied entries up to {}, but the cluster's log ends at {last}, so the \
              state belongs to another log; move the state away, and the node rebuilds it",
-            self.stored.through()
+            self.found_at_start
         ));
+    }
+
+    /// Names the state on disk in an error message.
+    pub(super) fn location(&self) -> String {
+        let state = self.machine.on_disk().map(|state| state.location);
+        state.unwrap_or_else(|| "the application's state on disk".into())
     }
 
     pub(super) fn answer_ready<P: Protocol>(&mut self, out: &mut Outbox<P>) {

@@ -2,9 +2,9 @@
 //! does not stop a real node.
 
 use super::{Chunks, LogService};
-use crate::StateMachine;
 #[cfg(feature = "runtime")]
 use crate::Violation;
+use crate::{Index, StateMachine};
 #[cfg(feature = "runtime")]
 use alloc::boxed::Box;
 #[cfg(feature = "runtime")]
@@ -14,8 +14,8 @@ use core::any::Any;
 #[cfg(feature = "runtime")]
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Runs a read-only call into the state machine and, on a real node, returns a panic as the error.
-/// The state machine is only borrowed immutably, so its state is intact.
+/// Runs a call into the state machine and, on a real node, returns a panic as the error. The state
+/// is intact if the call borrowed it immutably.
 #[cfg(feature = "runtime")]
 #[inline]
 fn caught<T>(query: impl FnOnce() -> T) -> Result<T, Box<dyn Any + Send>> {
@@ -47,6 +47,17 @@ impl<S: StateMachine + 'static> LogService<S> {
         answer.ok()
     }
 
+    /// Syncs the state. A panic stops the node, because the state may have lost writes.
+    pub(super) fn make_durable(&mut self) -> Option<Index> {
+        caught(|| self.machine.make_durable()).unwrap_or_else(|_| {
+            self.failure = Some(alloc::format!(
+                "{} could not be made durable; the panic's message is on standard error",
+                self.location()
+            ));
+            None
+        })
+    }
+
     /// Takes a snapshot of the current state, to be written to a file. If the state machine panics,
     /// the panic is deferred to the reader of the chunks, which reports that no snapshot was
     /// stored. Stopping the node would stop the whole cluster, again after every restart, because
@@ -67,6 +78,11 @@ impl<S: StateMachine + 'static> LogService<S> {
     #[inline]
     pub(super) fn consult<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
         Some(query(&self.machine))
+    }
+
+    /// Syncs the state.
+    pub(super) fn make_durable(&mut self) -> Option<Index> {
+        self.machine.make_durable()
     }
 
     /// Takes a snapshot of the current state, to be written to a file.

@@ -1,5 +1,5 @@
 //! The encoding of a command in the log: client, sequence and body. A command with sequence zero
-//! opens the session and has no body.
+//! opens the session, and has no body unless it is a checksum command.
 
 use crate::{ClientId, Field, Sequence};
 use alloc::vec::Vec;

@@ -1,6 +1,8 @@
 //! Takes and restores snapshots of the state machine and the sessions.
 
-use super::{LogService, Outbox, SnapshotOrder, session::Sessions, stored::Stored};
+use super::{
+    LogService, Outbox, SnapshotOrder, checkpoint::MARKER, session::Sessions, stored::Stored,
+};
 use crate::{
     Decoder, Field, Index, Protocol, StateMachine,
     contract::replicated_log::{Manifest, SnapshotId},
@@ -16,29 +18,59 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         };
         *unsaved += bytes;
-        let enough = self.limits.snapshot_bytes.max(self.growth);
-        let is_due = self.limits.snapshot_bytes > 0 && *unsaved >= enough;
+        let is_due = self.limits.snapshot_bytes > 0 && *unsaved >= self.limits.snapshot_bytes;
         if is_due || self.is_wanted {
             self.keep(out);
         }
     }
 
-    pub(super) fn keep<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+    /// Orders a checkpoint or a full snapshot, now or after the one that is being written.
+    pub(super) fn request<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+        self.is_wanted = true;
+        if self.unsaved.is_some() {
+            self.keep(out);
+        }
+    }
+
+    /// Like [`request`](Self::request), for a snapshot that holds the state.
+    pub(super) fn request_full<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+        self.wants_full = true;
+        self.request(out);
+    }
+
+    fn keep<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // While the state machine is ahead of the replayed log, its state does not match `applied`.
         if self.stored.through() > self.applied {
             return;
         }
-        (self.unsaved, self.is_wanted) = (None, false);
-        let manifest = Manifest {
-            id: SnapshotId(u128::from(self.node.0) << 64 | u128::from(self.applied.0)),
+        if !self.wants_full && self.checkpoint(out) {
+            return;
+        }
+        // Only a full snapshot costs more as the state grows.
+        if !self.is_wanted && self.unsaved < Some(self.growth) {
+            return;
+        }
+        (self.is_wanted, self.wants_full) = (false, false);
+        let id = SnapshotId(u128::from(self.node.0) << 64 | u128::from(self.applied.0));
+        self.keep_full(id, out);
+    }
+
+    pub(super) fn keep_full<P: Protocol>(&mut self, id: SnapshotId, out: &mut Outbox<P>) {
+        self.unsaved = None;
+        (self.checkpoints.full, self.checkpoints.pending) = (self.applied, None);
+        let (manifest, chunks) = (self.manifest(id), self.chunks());
+        out.snapshots.push(SnapshotOrder::Keep { manifest, chunks });
+    }
+
+    pub(super) fn manifest(&self, id: SnapshotId) -> Manifest {
+        Manifest {
+            id,
             index: self.applied,
             epoch: self.epoch,
             members: self.members.clone(),
             coming: Vec::new(),
             size: 0,
-        };
-        let chunks = self.chunks();
-        out.snapshots.push(SnapshotOrder::Keep { manifest, chunks });
+        }
     }
 
     /// Called when the write of a snapshot has finished or failed.
@@ -81,18 +113,41 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// A description of why the snapshot is invalid. The node must stop.
     pub fn restore<P: Protocol>(
         &mut self,
-        mut chunks: impl Iterator<Item = Bytes>,
+        chunks: impl Iterator<Item = Bytes>,
         out: &mut Outbox<P>,
     ) -> Result<(), &'static str> {
-        let mut head = Decoder::new(chunks.next().ok_or("the snapshot is empty")?);
+        self.load(chunks, true, out)
+    }
+
+    pub(super) fn load<P: Protocol>(
+        &mut self,
+        mut chunks: impl Iterator<Item = Bytes>,
+        may_replace_state: bool,
+        out: &mut Outbox<P>,
+    ) -> Result<(), &'static str> {
+        let first = chunks.next().ok_or("the snapshot is empty")?;
+        let is_checkpoint = first == MARKER;
+        let mut head = Decoder::new(match is_checkpoint {
+            true => chunks.next().ok_or("the checkpoint is empty")?,
+            false => first,
+        });
         let applied = Index::take(&mut head).map_err(|_| "the snapshot has no index")?;
         self.sessions = Sessions::take(&mut head).map_err(|_| "the snapshot has no sessions")?;
         let (last, mut stored) = Stored::take(&mut head)?;
         // Skip the restore if the state machine's own disk already has this state or a later one.
         let has_it = last > Index::ZERO && last <= self.machine.applied();
-        if !has_it {
-            self.machine.restore(chunks)?;
+        if !has_it && (is_checkpoint || !may_replace_state) {
+            self.fail_as_behind(last);
+            return Err("the state on disk is older than the checkpoint");
         }
+        if !has_it {
+            // Reading past the head verifies a large file, before the state is changed.
+            let mut chunks = chunks.peekable();
+            chunks.peek();
+            self.machine.restore(chunks)?;
+            self.found_at_start = Index::ZERO;
+        }
+        self.checkpoints.pending = None;
         stored.resume(self.machine.applied());
         self.stored = stored;
         self.applied = applied;

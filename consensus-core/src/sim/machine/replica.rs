@@ -1,7 +1,9 @@
 //! Wraps a node's state machine, and compares each effect with that on the other replicas.
 
 use super::compare::{Comparison, RestoredCopy, Shared, Whose, text};
-use crate::{Index, NodeId, OnDisk, StateMachine, Violation, sim::run::message};
+use crate::{
+    Index, NodeId, OnDisk, StateMachine, Violation, service::checksum::Checksum, sim::run::message,
+};
 use alloc::{boxed::Box, format, vec::Vec};
 use bytes::Bytes;
 use core::cell::RefCell;
@@ -72,6 +74,14 @@ impl<S: StateMachine> StateMachine for Replica<S> {
             copy.machine.end_batch();
             shared.applied(whose, (index, command), &result, &copy.machine);
         }
+    }
+
+    fn make_durable(&mut self) -> Option<Index> {
+        self.machine.make_durable()
+    }
+
+    fn checksum(&self) -> Option<Checksum> {
+        self.machine.checksum()
     }
 
     fn on_disk(&self) -> Option<OnDisk> {

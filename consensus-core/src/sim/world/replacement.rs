@@ -120,7 +120,8 @@ impl<A: Algorithm> World<A> {
     /// that a client has seen, so the clients' history stays linearizable.
     pub(crate) fn complete_backup(&self) -> Option<&File> {
         let sound = self.nodes.iter().filter(|node| node.disk.damage.is_none());
-        let mut files = sound.flat_map(|node| &node.disk.files);
+        let files = sound.flat_map(|node| &node.disk.files);
+        let mut files = files.filter(|file| file.manifest.id.is_self_contained());
         files.find(|file| file.manifest.index == self.applied && self.applied > Index::ZERO)
     }
 

@@ -42,6 +42,15 @@ impl Backup {
     /// # Errors
     /// The same as [`verify`](Self::verify).
     pub fn verify_open(opened: File, file: &Path) -> Result<Self, SnapshotError> {
+        let found = Self::verify_any(opened, file)?;
+        match found.manifest.id.is_self_contained() {
+            true => Ok(found),
+            false => Err(SnapshotError::NotSelfContained { file: found.file }),
+        }
+    }
+
+    /// Verifies a full snapshot or a checkpoint.
+    fn verify_any(opened: File, file: &Path) -> Result<Self, SnapshotError> {
         let (mut scanner, cluster) = scan(opened, file)?;
         let mut chunks = 0;
         let manifest = loop {
@@ -59,12 +68,14 @@ impl Backup {
     }
 
     /// Verifies the snapshot that `manifest` describes in `folder`, the snapshot directory of a
-    /// stopped node. Modifies nothing.
+    /// stopped node. It may be a checkpoint. Modifies nothing.
     ///
     /// # Errors
     /// The same as [`verify`](Self::verify).
     pub fn in_folder(folder: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
-        let found = Self::verify(&folder.join(super::name(manifest, super::WHOLE)))?;
+        let file = folder.join(super::name(manifest, super::WHOLE));
+        let opened = File::open(&file).map_err(io_error("open", &file))?;
+        let found = Self::verify_any(opened, &file)?;
         if (found.manifest.id, found.manifest.index) == (manifest.id, manifest.index) {
             return Ok(found);
         }
@@ -74,9 +85,9 @@ impl Backup {
         })
     }
 
-    /// The newest intact snapshot in `folder`, the snapshot directory of a stopped node. This is
-    /// the state that remains if the node's log is unreadable. Returns `None` if there is none or
-    /// the directory cannot be read. Modifies nothing.
+    /// The newest intact, self-contained snapshot in `folder`, the snapshot directory of a stopped
+    /// node. This is the state that remains if its log is unreadable. Returns `None` if there is
+    /// none or the directory cannot be read. Modifies nothing.
     #[must_use]
     pub fn newest_in(folder: &Path) -> Option<Self> {
         let entries = fs::read_dir(folder).ok()?;

@@ -47,6 +47,15 @@ pub enum SnapshotError {
         /// The cluster named in the file.
         found: String,
     },
+    /// The file is [not self-contained](SnapshotId::is_self_contained), so it is no backup.
+    #[error(
+        "{} is valid only with its node's log and state on disk; use a backup",
+        file.display()
+    )]
+    NotSelfContained {
+        /// The file.
+        file: PathBuf,
+    },
     /// The write was cancelled. No partial file is left.
     #[error("{} was not finished: its node has ended", file.display())]
     Stopped {

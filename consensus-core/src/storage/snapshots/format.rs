@@ -13,7 +13,7 @@
 use super::error::{SnapshotError, io_error};
 use crate::{
     ClusterId, Decoder, Field,
-    contract::replicated_log::Manifest,
+    contract::replicated_log::{Manifest, SnapshotId},
     storage::{
         direct::{Appender, BLOCK},
         wal::{LogFile, write_all},
@@ -31,7 +31,10 @@ use std::{
 };
 
 const MAGIC: [u8; 8] = *b"CSNAPSHT";
-const VERSION: u32 = 1;
+/// The format version of a full snapshot.
+const VERSION_FULL: u32 = 1;
+/// The newest version. Only checkpoints have it, so that earlier releases reject exactly those.
+const VERSION: u32 = 2;
 const HEADER: usize = 32;
 /// Takes the place of a frame's length to mark the trailer.
 const END: u32 = u32::MAX;
@@ -96,7 +99,11 @@ impl<'a> Writer<'a> {
         };
         self.buffer.extend_from_slice(&MAGIC);
         self.buffer.extend_from_slice(&cluster.0.to_le_bytes());
-        self.buffer.extend_from_slice(&VERSION.to_le_bytes());
+        let version = match manifest.id.is_checkpoint() {
+            true => VERSION,
+            false => VERSION_FULL,
+        };
+        self.buffer.extend_from_slice(&version.to_le_bytes());
         let crc = crc32c(&self.buffer);
         self.buffer.extend_from_slice(&crc.to_le_bytes());
         let mut number = 0;
@@ -242,6 +249,46 @@ impl Scanner {
             });
         }
         Ok((scanner, ClusterId(u128::from_le_bytes(cluster))))
+    }
+
+    /// The length of the file in bytes.
+    pub(super) const fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Reads the manifest from the trailer without reading the frames. Returns `None` if the last
+    /// [`READ`] bytes hold no valid trailer.
+    pub(super) fn trailer(mut self) -> Option<Manifest> {
+        self.at = self.at.max(self.length.saturating_sub(READ as u64));
+        let tail = self.take((self.length - self.at) as usize).ok()?;
+        // The trailer stores its length at its start, so try every position from the end.
+        (0..tail.len()).rev().find_map(|start| {
+            let rest = tail[start..].strip_prefix(&END.to_le_bytes())?;
+            let (crc, rest) = rest.split_first_chunk()?;
+            let (length, body) = rest.split_first_chunk()?;
+            let length = u32::from_le_bytes(*length);
+            let is_valid = length as usize == body.len()
+                && frame_crc(u64::MAX, length, body) == u32::from_le_bytes(*crc);
+            let body = is_valid.then(|| tail.slice_ref(body))?;
+            let manifest = Manifest::take(&mut Decoder::new(body)).ok()?;
+            Some(Manifest {
+                size: self.length,
+                ..manifest
+            })
+        })
+    }
+
+    /// Reads all frames, and checks their checksums and the snapshot's ID.
+    pub(super) fn verify(mut self, id: SnapshotId) -> Result<Manifest, SnapshotError> {
+        loop {
+            match self.next()? {
+                Piece::Chunk(_) => {}
+                Piece::End(manifest) if manifest.id == id => return Ok(manifest),
+                Piece::End(_) => {
+                    return Err(self.damaged(0, "it is another snapshot than its name says"));
+                }
+            }
+        }
     }
 
     /// The error for a file that has changed since it was verified.

@@ -6,9 +6,10 @@
 //! opened store, so a writer that is still running after its node has restarted in the same process
 //! cannot mistake the new writer's partial file for its own.
 //!
-//! On opening, every snapshot is read in full and verified against its checksums. A corrupt file is
-//! neither restored nor sent, and a request for it fails with an error that names it. The next
-//! snapshot stored at the same index replaces it.
+//! On opening, small snapshots are verified against their checksums. A large one is verified only
+//! before its state is restored, so a node whose state is on disk starts without reading it. A file
+//! that is known to be corrupt is neither restored nor sent, and a request for it fails with an
+//! error that names it. The next snapshot stored at the same index replaces it.
 //!
 //! A file is deleted only once the log is known to depend on a newer one
 //! ([`SnapshotStore::retire_before`]), so the snapshot that the newest durable record names always
@@ -42,8 +43,9 @@ use std::{
     borrow::ToOwned,
     boxed::Box,
     format,
+    panic::resume_unwind,
     path::{Path, PathBuf},
-    string::String,
+    string::{String, ToString},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -61,6 +63,9 @@ const ARRIVING: &str = "arriving";
 /// The extension of a complete file.
 const WHOLE: &str = "snapshot";
 
+/// Files up to this size are verified when the store is opened.
+const VERIFIED_ON_OPEN_MAX: u64 = 4 << 20;
+
 /// A directory of snapshots. Every method may block on the disk.
 pub struct SnapshotStore {
     files: Arc<dyn FileSystem>,
@@ -70,6 +75,15 @@ pub struct SnapshotStore {
     number: u64,
     kept: Mutex<SortedMap<SnapshotId, Kept>>,
     undeleted: Undeleted,
+    /// Shared with every [`Retained`].
+    retainers: Arc<()>,
+}
+
+/// While this exists, checkpoints do not retire the newest full snapshot; see
+/// [`SnapshotStore::retain_full`].
+#[derive(Debug)]
+pub struct Retained {
+    _retainers: Arc<()>,
 }
 
 #[derive(Clone)]
@@ -79,6 +93,8 @@ struct Kept {
     /// cannot supply it.
     index: Index,
     found: Result<Manifest, SnapshotError>,
+    /// False while only the header and the trailer have been read.
+    is_verified: bool,
     /// The file's size when it was last seen intact.
     size: Option<u64>,
     /// Held by every reader of the file.
@@ -115,7 +131,7 @@ impl core::fmt::Debug for SnapshotStore {
 
 impl SnapshotStore {
     /// Opens the directory, creating it if necessary. Deletes incomplete files and verifies the
-    /// others.
+    /// small ones.
     ///
     /// # Errors
     /// On an I/O error. A corrupt file is not an error until it is needed.
@@ -135,15 +151,15 @@ impl SnapshotStore {
             number: OPENED.fetch_add(1, Relaxed),
             kept: Mutex::default(),
             undeleted: Undeleted::default(),
+            retainers: Arc::default(),
         };
         for name in store.files().list(dir).map_err(io_error("list", dir))? {
             let path = dir.join(&name);
             match name.rsplit_once('.') {
                 Some((_, WRITING | ARRIVING)) => store.abandon(&path),
                 Some((stem, WHOLE)) => {
-                    if let Some((index, id)) = place_of(stem) {
-                        let found = store.verify(&path, id);
-                        store.enter((index, id), path, found);
+                    if let Some(place) = place_of(stem) {
+                        store.discover(place, path);
                     }
                 }
                 _ => {}
@@ -169,6 +185,7 @@ impl SnapshotStore {
         (index, id): (Index, SnapshotId),
         path: PathBuf,
         found: Result<Manifest, SnapshotError>,
+        is_verified: bool,
     ) {
         let readers = Arc::default();
         let size = found.as_ref().ok().map(|manifest| manifest.size);
@@ -176,6 +193,7 @@ impl SnapshotStore {
             path,
             index,
             found,
+            is_verified,
             size,
             readers,
         };
@@ -200,20 +218,29 @@ impl SnapshotStore {
 
     /// Reads a whole file and verifies its checksums and its ID.
     fn verify(&self, path: &Path, id: SnapshotId) -> Result<Manifest, SnapshotError> {
-        let mut scanner = self.scan(path)?;
-        loop {
-            match scanner.next()? {
-                Piece::Chunk(_) => {}
-                Piece::End(manifest) if manifest.id == id => return Ok(manifest),
-                Piece::End(_) => {
-                    return Err(SnapshotError::Damaged {
-                        file: path.to_owned(),
-                        offset: 0,
-                        what: "it is another snapshot than its name says",
-                    });
-                }
-            }
+        self.scan(path)?.verify(id)
+    }
+
+    /// Registers a file that was found on opening. Reads only the trailer of a large file.
+    fn discover(&self, (index, id): (Index, SnapshotId), path: PathBuf) {
+        let large = self.scan(&path).ok();
+        let large = large.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
+        let trailer = large.and_then(Scanner::trailer).filter(|m| m.id == id);
+        let is_verified = trailer.is_none();
+        let found = trailer.map_or_else(|| self.verify(&path, id), Ok);
+        self.enter((index, id), path, found, is_verified);
+    }
+
+    fn is_unverified(&self, id: SnapshotId) -> bool {
+        self.lock().get(&id).is_some_and(|kept| !kept.is_verified)
+    }
+
+    /// The manifest of a snapshot, if it is stored and intact.
+    fn intact(&self, id: SnapshotId) -> Option<Manifest> {
+        if self.is_unverified(id) {
+            self.verify_again(id).ok()?;
         }
+        self.lock().get(&id)?.found.clone().ok()
     }
 
     fn scan(&self, path: &Path) -> Result<Scanner, SnapshotError> {
@@ -233,6 +260,22 @@ impl SnapshotStore {
         manifests
     }
 
+    /// The newest snapshot that can serve as a backup.
+    #[must_use]
+    pub fn newest_self_contained(&self) -> Option<Manifest> {
+        let mut manifests = self.manifests().into_iter();
+        manifests.rfind(|manifest| manifest.id.is_self_contained())
+    }
+
+    /// Keeps the newest full snapshot, now or later, from being retired in favour of a checkpoint.
+    /// Checkpoints are frequent, and would delete it before a transfer can open or resume it.
+    #[must_use]
+    pub fn retain_full(&self) -> Retained {
+        Retained {
+            _retainers: Arc::clone(&self.retainers),
+        }
+    }
+
     /// The errors of the stored snapshots that failed verification.
     #[must_use]
     pub fn damage(&self) -> Vec<SnapshotError> {
@@ -250,6 +293,9 @@ impl SnapshotStore {
     pub fn verify_again(&self, id: SnapshotId) -> Result<(), SnapshotError> {
         let (path, _, _reading) = self.whole(id)?;
         let Err(error) = self.verify(&path, id) else {
+            if let Some(kept) = self.lock().get_mut(&id) {
+                kept.is_verified = true;
+            }
             return Ok(());
         };
         if is_damage(&error)
@@ -290,11 +336,13 @@ impl SnapshotStore {
         chunks: impl Iterator<Item = Bytes>,
         goes_on: impl Fn() -> bool,
     ) -> Result<Manifest, SnapshotError> {
-        let kept = self.lock();
-        if let Some(Ok(kept)) = kept.get(&manifest.id).map(|kept| kept.found.clone()) {
+        if let Some(kept) = self.intact(manifest.id) {
             return Ok(kept);
         }
-        let mut damaged = kept.iter().filter(|(_, kept)| kept.is_damaged());
+        let kept = self.lock();
+        let kind = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
+        let same_kind = kept.iter().filter(|(id, _)| kind(id) == kind(&manifest.id));
+        let mut damaged = same_kind.filter(|(_, kept)| kept.is_damaged());
         let damaged = damaged.find(|(_, kept)| kept.index == manifest.index);
         let damaged = damaged.map(|(id, kept)| (*id, kept.clone()));
         drop(kept);
@@ -344,7 +392,7 @@ impl SnapshotStore {
             .sync_dir(&self.dir)
             .map_err(io_error("sync", &self.dir))?;
         let place = (manifest.index, manifest.id);
-        self.enter(place, path, Ok(manifest.clone()));
+        self.enter(place, path, Ok(manifest.clone()), true);
         Ok(())
     }
 
@@ -354,11 +402,7 @@ impl SnapshotStore {
     /// # Errors
     /// On an I/O error.
     pub fn receive(&self, manifest: &Manifest) -> Result<Option<Incoming>, SnapshotError> {
-        if self
-            .lock()
-            .get(&manifest.id)
-            .is_some_and(|k| k.found.is_ok())
-        {
+        if self.intact(manifest.id).is_some() {
             return Ok(None);
         }
         let path = self.unfinished(manifest, ARRIVING);
@@ -418,7 +462,8 @@ impl SnapshotStore {
     /// Reads the chunks of a snapshot, exactly as they were stored.
     ///
     /// The iterator panics if the file no longer reads as it did when it was verified, which means
-    /// that the device has failed under a running node.
+    /// that the device has failed under a running node. A large file that has not been verified yet
+    /// is verified before its second chunk, and the iterator panics there if it is corrupt.
     ///
     /// # Errors
     /// If the snapshot is corrupt or missing.
@@ -428,11 +473,20 @@ impl SnapshotStore {
     ) -> Result<impl Iterator<Item = Bytes> + Send + use<>, SnapshotError> {
         let (path, _, reading) = self.whole(id)?;
         let mut scanner = self.scan(&path)?;
+        let unverified = self.is_unverified(id).then(|| self.scan(&path));
+        let (mut unverified, mut is_first) = (unverified.transpose()?, true);
         Ok(core::iter::from_fn(move || {
             let _ = &reading;
+            // A service whose state is on disk usually reads only the first chunk.
+            if !core::mem::take(&mut is_first)
+                && let Some(Err(error)) = unverified.take().map(|whole| whole.verify(id))
+            {
+                resume_unwind(Box::new(error.to_string()));
+            }
             match scanner.next() {
                 Ok(Piece::Chunk(chunk)) => Some(chunk),
                 Ok(Piece::End(_)) => None,
+                Err(error) if unverified.is_some() => resume_unwind(Box::new(error.to_string())),
                 Err(error) => panic!("a snapshot that was verified: {error}"),
             }
         }))
@@ -457,6 +511,9 @@ impl SnapshotStore {
     pub fn retire_before(&self, id: SnapshotId) -> Result<usize, SnapshotError> {
         let gone: Vec<PathBuf> = {
             let mut kept = self.lock();
+            let full = kept.iter().filter(|(id, _)| !id.is_checkpoint());
+            let retained = full.map(|(id, kept)| (kept.index, *id)).max();
+            let retained = retained.filter(|_| Arc::strong_count(&self.retainers) > 1);
             let Some(Ok(newest)) = kept.get(&id).map(|kept| kept.found.clone()) else {
                 return Ok(0);
             };
@@ -466,7 +523,9 @@ impl SnapshotStore {
             };
             let (gone, stays) = core::mem::take(&mut *kept)
                 .into_iter()
-                .partition::<SortedMap<_, _>, _>(|(_, kept)| goes(kept));
+                .partition::<SortedMap<_, _>, _>(|(id, kept)| {
+                    goes(kept) && retained != Some((kept.index, *id))
+                });
             *kept = stays;
             gone.into_values().map(|kept| kept.path).collect()
         };

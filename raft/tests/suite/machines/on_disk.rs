@@ -20,6 +20,18 @@ struct OnDisk {
     disks: Disks,
     open: Saved,
     bug: Option<DiskBug>,
+    flush: Flush,
+}
+
+/// How the store implements `make_durable`.
+#[derive(Clone, Copy)]
+enum Flush {
+    Unsupported,
+    Immediately,
+    /// Reports the last stored transaction, like a store that is flushed in the background.
+    Lagging,
+    /// A bug: reports the open transaction without storing it.
+    Pretended,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +50,10 @@ enum DiskBug {
 
 impl OnDisk {
     fn test(bug: Option<DiskBug>) -> MachineTest<Self> {
+        Self::test_with(bug, Flush::Unsupported)
+    }
+
+    fn test_with(bug: Option<DiskBug>, flush: Flush) -> MachineTest<Self> {
         let disks = move || {
             let disks = Disks::default();
             move |node| Self {
@@ -45,6 +61,7 @@ impl OnDisk {
                 open: disks.borrow().get(&node).cloned().unwrap_or_default(),
                 disks: Rc::clone(&disks),
                 bug,
+                flush,
             }
         };
         MachineTest::on_disk(disks, command).shown_by(|on_disk| format!("{:?}", on_disk.open.store))
@@ -94,6 +111,17 @@ impl StateMachine for OnDisk {
 
     fn applied(&self) -> Index {
         self.open.applied
+    }
+
+    fn make_durable(&mut self) -> Option<Index> {
+        match self.flush {
+            Flush::Unsupported => return None,
+            Flush::Pretended => return Some(self.open.applied),
+            Flush::Immediately => self.store(),
+            Flush::Lagging => {}
+        }
+        let disks = self.disks.borrow();
+        Some(disks.get(&self.node).map_or(Index::ZERO, |s| s.applied))
     }
 
     fn applied_result(&self, index: Index) -> Option<Bytes> {
@@ -150,6 +178,24 @@ fn a_state_on_disk_has_each_command_applied_once() {
     );
     assert!(sum.checks["replicas have the same state"] > 50_000);
     assert!(sum.checks[CRASH] > 10);
+}
+
+#[test]
+fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
+    for flush in [Flush::Immediately, Flush::Lagging] {
+        let sum = OnDisk::test_with(None, flush).hold::<Raft>(0..100);
+        println!("{:?}, {:?}", sum.snapshots, sum.checks);
+        let (kept, received) = sum.snapshots;
+        assert!(kept > 500 && received > 10, "{:?}", sum.snapshots);
+    }
+}
+
+#[test]
+fn a_state_that_is_less_durable_than_it_reports_is_found_within_fifty_seeds() {
+    let test = OnDisk::test_with(None, Flush::Pretended);
+    let found = (0..50).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = found.expect("it survives 50 seeds");
+    assert!(violation.detail.contains("was truncated"), "{violation}");
 }
 
 const CRASH: &str = "a state and its index survive a crash within `apply`";

@@ -1,0 +1,142 @@
+//! Checkpoints: snapshots without the state, for a state machine that keeps its state on disk.
+//!
+//! A checkpoint holds only the sessions and the index of the last applied command. It lets the
+//! protocol truncate its log, as dragonboat does for an `IOnDiskStateMachine`, but it is valid only
+//! together with this node's state. For a follower or a backup, the service takes a full snapshot.
+
+use super::{Chunks, LogService, Outbox, SnapshotOrder};
+use crate::{
+    Index, Protocol, StateMachine, Time,
+    contract::replicated_log::{Manifest, SnapshotId},
+};
+use alloc::{format, vec::Vec};
+use bytes::Bytes;
+use core::time::Duration;
+
+/// The first chunk of a checkpoint. A full snapshot begins with a varint, which this is not, so
+/// earlier releases reject a checkpoint.
+pub(super) const MARKER: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xffcheckpoint";
+
+/// The pause after a failed snapshot before the next one is taken for a follower. The protocol
+/// repeats its request every second, and each attempt may fill the disk again.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// The state of checkpoints, and of the full snapshots that followers need in their place.
+#[derive(Debug, Default)]
+pub(super) struct Checkpoints {
+    /// A checkpoint whose commands are not durable in the state yet.
+    pub(super) pending: Option<Checkpoint>,
+    /// The index of the newest full snapshot that is stored or being written.
+    pub(super) full: Index,
+    /// No full snapshot is taken for a follower before this time.
+    retry_at: Time,
+}
+
+#[derive(Debug)]
+pub(super) struct Checkpoint {
+    /// The last command that the state must have.
+    last_command: Index,
+    manifest: Manifest,
+    chunks: Vec<Bytes>,
+}
+
+impl Checkpoints {
+    /// Notes that a snapshot could not be written.
+    pub(super) fn not_kept(&mut self, now: Time, id: SnapshotId) {
+        if !id.is_checkpoint() {
+            (self.full, self.retry_at) = (Index::ZERO, now + RETRY_AFTER);
+        }
+    }
+}
+
+impl<S: StateMachine + 'static> LogService<S> {
+    /// Orders a checkpoint, or defers it until the state is durable. Returns `false` if the log can
+    /// only be truncated with a full snapshot.
+    pub(super) fn checkpoint<P: Protocol>(&mut self, out: &mut Outbox<P>) -> bool {
+        // Without an applied command, a restart could not tell this state from a lost one.
+        let last_command = self.machine.applied();
+        if last_command == Index::ZERO {
+            return false;
+        }
+        let Some(durable) = self.make_durable() else {
+            return self.failure.is_some();
+        };
+        (self.unsaved, self.is_wanted) = (Some(0), false);
+        // Keep an older pending checkpoint until it is durable. If each newer one replaced it, a
+        // state that always lags would never truncate its log.
+        let is_durable = |checkpoint: &mut Checkpoint| checkpoint.last_command <= durable;
+        let mut ready = self.checkpoints.pending.take_if(is_durable);
+        if self.checkpoints.pending.is_none() {
+            let marker = Bytes::from_static(MARKER);
+            self.checkpoints.pending = Some(Checkpoint {
+                last_command,
+                manifest: self.manifest(SnapshotId::of_checkpoint(self.node, self.applied)),
+                chunks: [marker].into_iter().chain(self.head()).collect(),
+            });
+            ready = self.checkpoints.pending.take_if(is_durable).or(ready);
+        }
+        match ready {
+            Some(ready) => {
+                self.unsaved = None;
+                out.snapshots.push(SnapshotOrder::Keep {
+                    manifest: ready.manifest,
+                    chunks: Chunks::new(ready.chunks),
+                });
+            }
+            None => self.shortens = false,
+        }
+        true
+    }
+
+    /// A follower needs a snapshot, but the protocol has only the checkpoint at `index`.
+    pub(super) fn replace_checkpoint<P: Protocol>(
+        &mut self,
+        now: Time,
+        index: Index,
+        out: &mut Outbox<P>,
+    ) {
+        // The protocol repeats its request until it learns of the full snapshot.
+        if self.checkpoints.full >= index || now < self.checkpoints.retry_at {
+            return;
+        }
+        if self.stored.through() <= self.applied {
+            self.request_full(out);
+        } else if self.unsaved.is_some() {
+            // After a restart the state may be ahead of the known commit index. Waiting for the
+            // replay would deadlock if the quorum needs this follower. The later commands in the
+            // state are committed, and the follower skips them just as this node does.
+            self.keep_full(SnapshotId::of_state_ahead(self.node, self.applied), out);
+        }
+    }
+
+    /// The state lacks commands up to `last_command`, which the log no longer has.
+    #[cold]
+    pub(super) fn fail_as_behind(&mut self, last_command: Index) {
+        self.failure.get_or_insert(format!(
+            "{} has applied entries up to {}, but the log was truncated after the state was \
+             durable up to {last_command}; put the current state back, or replace this node's \
+             data directory and state with empty ones and let the node rejoin",
+            self.location(),
+            self.machine.applied()
+        ));
+    }
+
+    /// For recovery from a stopped node: like [`restore`](Self::restore), but fails if the state
+    /// would have to be replaced.
+    #[doc(hidden)]
+    pub fn restore_sessions<P: Protocol>(
+        &mut self,
+        chunks: impl Iterator<Item = Bytes>,
+        out: &mut Outbox<P>,
+    ) -> Result<(), &'static str> {
+        self.load(chunks, false, out)
+    }
+
+    /// For recovery from a stopped node whose state is ahead of its log: continues after the
+    /// state's last command. All sessions expire, because they lack the commands in between.
+    #[doc(hidden)]
+    pub fn skip_to_state(&mut self) {
+        self.applied = self.applied.max(self.stored.through());
+        self.sessions = super::Sessions::new(self.sessions_max());
+    }
+}

@@ -1,0 +1,82 @@
+//! Simulated replicas whose state is on disk, so that checkpoints truncate their logs.
+
+use bytes::Bytes;
+use consensus_core::{
+    Index, NodeId, StateMachine,
+    sim::{MachineTest, may_crash},
+};
+use multipaxos::MultiPaxos;
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    iter,
+    rc::Rc,
+};
+
+/// A hash of all commands, and the index of the last one.
+type State = (u64, Index);
+
+/// Loses every command since the last `make_durable` in a crash.
+struct Ledger {
+    node: NodeId,
+    state: State,
+    disks: Rc<RefCell<BTreeMap<NodeId, State>>>,
+    syncs: Rc<Cell<u64>>,
+}
+
+impl StateMachine for Ledger {
+    fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
+        assert!(index > self.state.1, "entry {index} is applied again");
+        let hash = self.state.0.wrapping_mul(31);
+        self.state = (hash.wrapping_add(command[0].into()), index);
+        may_crash();
+        self.state.0.to_string().into()
+    }
+
+    fn applied(&self) -> Index {
+        self.state.1
+    }
+
+    fn make_durable(&mut self) -> Option<Index> {
+        self.disks.borrow_mut().insert(self.node, self.state);
+        self.syncs.set(self.syncs.get() + 1);
+        may_crash();
+        Some(self.state.1)
+    }
+
+    type Snapshot = iter::Once<Bytes>;
+
+    fn snapshot(&self) -> Self::Snapshot {
+        iter::once(format!("{} {}", self.state.0, self.state.1).into())
+    }
+
+    fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
+        let text = chunks.next().ok_or("empty")?;
+        let text = str::from_utf8(&text).map_err(|_| "not text")?;
+        let (hash, applied) = text.split_once(' ').ok_or("no index")?;
+        let number = |text: &str| text.parse().map_err(|_| "not a number");
+        self.state = (number(hash)?, Index(number(applied)?));
+        Ok(())
+    }
+}
+
+#[test]
+fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
+    let syncs = Rc::new(Cell::new(0));
+    let counter = Rc::clone(&syncs);
+    let disks = move || {
+        let disks = Rc::new(RefCell::new(BTreeMap::new()));
+        let syncs = Rc::clone(&counter);
+        move |node| Ledger {
+            node,
+            state: disks.borrow().get(&node).copied().unwrap_or_default(),
+            disks: Rc::clone(&disks),
+            syncs: Rc::clone(&syncs),
+        }
+    };
+    let test = MachineTest::on_disk(disks, |chance| vec![chance.below(256) as u8; 3]);
+    let sum = test.hold::<MultiPaxos>(0..100);
+    let (syncs, (_, received)) = (syncs.get(), sum.snapshots);
+    println!("{syncs} syncs, {:?}, {:?}", sum.snapshots, sum.checks);
+    assert!(syncs > 1_000 && received > 10, "{syncs}, {received}");
+}
