@@ -1,6 +1,7 @@
 //! The key-value operations and their encoding. The register service and the replicated-log service
 //! both support them, so one workload and one checker cover every consensus algorithm.
 
+mod checksum;
 mod entry;
 pub mod store;
 

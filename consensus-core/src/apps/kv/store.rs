@@ -275,6 +275,10 @@ impl StateMachine for KeyValue {
         })
     }
 
+    fn checksum(&self) -> Option<crate::service::checksum::Checksum> {
+        Some(super::checksum::of_snapshot(self.snapshot()))
+    }
+
     type Snapshot = Frozen;
 
     /// Shares the data instead of copying it, except for the short values of a store with few keys.
