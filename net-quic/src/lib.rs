@@ -36,6 +36,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod backup;
+pub mod checksum;
 mod client;
 pub mod cluster_dir;
 mod error;

@@ -3,6 +3,7 @@
 use super::{
     Calls, GROUP, LogProtocol, RunningNode, StartError,
     backup::Backups,
+    checksums::{self, Checksums},
     disk_state::{self, OpenedLog},
     folder::Folder,
     full_disk::FullDisk,
@@ -162,6 +163,11 @@ impl Assembly {
         if !self.members.contains(node) {
             service.joined_with(self.own_disk.id());
         }
+        let has_log = A::CONTRACT == Contract::ReplicatedLog;
+        let checksums = has_log.then(|| Checksums::new(self.group, node));
+        if let Some(checksums) = &checksums {
+            service.set_checker(Arc::clone(checksums) as _);
+        }
         let hands_over =
             A::CONTRACT == Contract::ReplicatedLog && !A::is_led_from_outside(&protocol);
         // Wrong options are reported by the start.
@@ -212,6 +218,11 @@ impl Assembly {
             };
             full_disk.start(&endpoint, Box::pin(running.ended()));
         }
+        if let Some(checksums) = checksums.clone() {
+            let (handle, watch) = (running.handle().clone(), running.watch());
+            let replica = checksums::Replica { handle, watch };
+            checksums.start(&endpoint, replica, Box::pin(running.ended()));
+        }
         let participation = Participation::new(&endpoint, self.group, A::CONTRACT, running.watch());
         let inspected = Arc::new(inspect::Inspected {
             participation: participation.clone(),
@@ -223,6 +234,7 @@ impl Assembly {
             group: running.group(),
             stats: endpoint.stats(),
             transfers: transfers.clone(),
+            checksums,
             look: Box::new(endpoint.look_later()),
             round_trips: Box::new(endpoint.round_trips_later()),
             #[cfg(feature = "monitor")]

@@ -91,6 +91,7 @@ impl Backups {
             return Err(BackupError::Empty);
         }
         let mut keeps = self.transfers.keeps.subscribe();
+        let _retained = self.transfers.store.retain_full();
         if let Some(found) = self.newest(from)?
             && self.is_still_whole(found.0.id).await
         {
@@ -125,9 +126,9 @@ impl Backups {
         false
     }
 
-    /// The newest snapshot, if it has everything up to `from`.
+    /// The newest full snapshot, if it has everything up to `from`.
     fn newest(&self, from: Index) -> Result<Option<(Manifest, OpenFile)>, BackupError> {
-        let newest = self.transfers.store.manifests().pop();
+        let newest = self.transfers.store.newest_self_contained();
         let Some(manifest) = newest.filter(|newest| newest.index >= from.max(Index(1))) else {
             return Ok(None);
         };

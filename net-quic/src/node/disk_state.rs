@@ -79,6 +79,11 @@ pub(super) fn bind(
     Ok(())
 }
 
+/// The owner of a state. The text is stored, so it must never change.
+pub(crate) fn owner(group: GroupId, node: NodeId, disk: DiskId) -> String {
+    format!("group {group} of node {node} on disk {disk}")
+}
+
 /// The error is the state's location and the reason.
 fn check(
     machine: &mut impl StateMachine,
@@ -100,14 +105,7 @@ fn check(
     let Some(stored) = on_disk.as_ref().map(|state| state.owner.as_deref()) else {
         return Ok(());
     };
-    let OpenedLog {
-        group, node, disk, ..
-    } = log;
-    // The text is stored, so it must never change.
-    let owner = format!(
-        "group {} of node {} on disk {:032x}",
-        group.0, node.0, disk.0
-    );
+    let owner = owner(log.group, log.node, log.disk);
     match stored {
         Some(stored) if stored == owner => return Ok(()),
         Some(stored) if applied > Index::ZERO => {

@@ -1,6 +1,6 @@
 //! Status of a node, for operators.
 
-use super::participation::Participation;
+use super::{checksums::Checksums, participation::Participation};
 use crate::Stats;
 use crate::transport::snapshots::{SnapshotTransfers, Transfer};
 use consensus_core::{
@@ -24,6 +24,8 @@ pub(super) struct Inspected {
     pub(super) group: watch::Receiver<Option<Arc<Group>>>,
     pub(super) stats: Arc<Stats>,
     pub(super) transfers: Option<Arc<SnapshotTransfers>>,
+    /// `None` without a replicated log.
+    pub(super) checksums: Option<Arc<Checksums>>,
     /// Connected nodes, and how long its certificate is valid.
     pub(super) look: Box<dyn Fn() -> (Vec<NodeId>, Duration) + Send + Sync>,
     pub(super) round_trips: Box<dyn Fn() -> BTreeMap<NodeId, Duration> + Send + Sync>,
@@ -135,6 +137,8 @@ impl Inspected {
             },
             "transport": self.stats.all(),
         });
+        // Read after the applied index, so that a checksum at that index is never missing.
+        text["checksums"] = json!(self.checksums.as_deref().map(Checksums::status));
         for (name, value) in self.participation.status() {
             text[name] = value;
         }

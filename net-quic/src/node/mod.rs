@@ -32,6 +32,7 @@ mod assembly;
 mod backup;
 mod bootstrap;
 mod calls;
+mod checksums;
 pub(crate) mod disk_state;
 mod durability;
 mod error;

@@ -68,7 +68,7 @@ pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
 }
 
 /// A directory that is removed on drop.
-struct TempDirectory(PathBuf);
+pub(super) struct TempDirectory(pub(super) PathBuf);
 
 impl Drop for TempDirectory {
     fn drop(&mut self) {

@@ -27,9 +27,11 @@
 mod existing;
 mod seed;
 mod survivor;
+mod with_state;
 
 pub use existing::found_with;
 pub use survivor::Survivor;
+pub use with_state::recover_with_state;
 
 use crate::{
     ClusterDir,
@@ -107,6 +109,21 @@ pub enum RecoveryError {
          the new cluster with `restore`"
     )]
     HasLog(Index),
+    /// The snapshot is not self-contained, such as a checkpoint; see [`recover_with_state`].
+    #[error(
+        "{} is valid only with the state that the application keeps on disk. Recover \
+         with the application's program, through `recovery::recover_with_state`, or restore a backup",
+        .0.display()
+    )]
+    NeedsState(PathBuf),
+    /// The state given to [`recover_with_state`] does not match the survivor's log.
+    #[error("the state does not match the log in {}: {reason}; use that node's current state", dir.display())]
+    WrongState {
+        /// The survivor's data directory.
+        dir: PathBuf,
+        /// The mismatch.
+        reason: String,
+    },
     /// The caller cancelled the recovery; see [`restore_unless`].
     #[error("stopped: no cluster was founded")]
     Stopped,
@@ -160,7 +177,7 @@ pub fn restore_unless<A: Runnable>(
 
 /// Creates a cluster of nodes at `addresses` from all of a survivor's entries, whether known to be
 /// committed or not, in a directory that does not exist yet. Entries that the survivor never
-/// received are lost; see [`Survivor`].
+/// received are lost; see [`Survivor`]. For a state on disk, use [`recover_with_state`].
 ///
 /// # Errors
 /// [`RecoveryError`].
@@ -194,6 +211,11 @@ fn found<A: Runnable>(
 ) -> Result<ClusterDir, RecoveryError> {
     if dir.exists() {
         return Err(RecoveryError::Exists(dir.to_owned()));
+    }
+    if let Some(snapshot) = beginning.snapshot
+        && !snapshot.manifest().id.is_self_contained()
+    {
+        return Err(RecoveryError::NeedsState(snapshot.file().to_owned()));
     }
     let member = |node| Member {
         node,

@@ -215,6 +215,14 @@ impl Survivor {
         self.is_damaged
     }
 
+    /// Whether the log starts at a checkpoint, so that recovery also needs the state that the
+    /// application keeps on disk; see [`recover_with_state`](super::recover_with_state).
+    #[must_use]
+    pub fn needs_state(&self) -> bool {
+        let snapshot = self.history.snapshot.as_ref();
+        snapshot.is_some_and(|manifest| !manifest.id.is_self_contained())
+    }
+
     /// Whether the survivor holds everything in this snapshot of the same group. Log length alone
     /// is not enough: entries accepted under an older epoch may have been superseded by other
     /// committed entries.

@@ -14,7 +14,7 @@ use consensus_core::{
     ClientId, Epoch, Field, GroupId, Index, NodeId, Sequence, Wire,
     contract::replicated_log::{Manifest, SnapshotId},
     runtime::Watch,
-    service::{Answer, Manage, Refusal},
+    service::{Answer, Manage, Refusal, checksum},
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use std::{
@@ -393,6 +393,14 @@ fn begin<G: Gateway>(
     match request {
         // Unreachable in practice: the envelope was removed above, and envelopes do not nest.
         ClientRequest::Of { .. } => no_replica(group, request),
+        ClientRequest::Call { id, client, .. }
+            if client == checksum::CLIENT && role != Role::Operator =>
+        {
+            Begun::Answered(ClientResponse::Denied {
+                id,
+                why: "only a certificate of an operator may request checksums".into(),
+            })
+        }
         ClientRequest::Call {
             id,
             client,

@@ -2,6 +2,8 @@
 
 mod addresses;
 mod applications;
+mod checkpoints;
+mod checksums;
 mod client_connections;
 mod clients;
 mod cluster;

@@ -265,6 +265,7 @@ fn replica(page: &mut Page, node: &Inspected, has_disk: bool) {
     }
     driver(page, node, has_disk);
     snapshots(page, node);
+    divergence(page, node);
 }
 
 /// What the groups of a node have in common.
@@ -474,6 +475,24 @@ fn driver(page: &mut Page, node: &Inspected, has_disk: bool) {
     page.counters(
         ("stage_samples", "Calls sampled for that"),
         stages.map(|(stage, _, count)| label("stage", stage, count)),
+    );
+}
+
+/// Absent before the first comparison: an unchecked state must not look like a correct one.
+fn divergence(page: &mut Page, node: &Inspected) {
+    let checksums = node.checksums.as_ref();
+    let Some(comparison) = checksums.and_then(|checksums| checksums.comparison()) else {
+        return;
+    };
+    page.gauge(
+        "state_diverged",
+        "1 if the state's checksum differed from the reference at the last comparison",
+        u64::from(!comparison.is_equal),
+    );
+    page.gauge(
+        "state_compared_index",
+        "The log index of that comparison",
+        comparison.index.0,
     );
 }
 

@@ -25,6 +25,10 @@ use tokio::{
 /// How long a peer has to acknowledge that it installed a delivered snapshot.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(10);
 
+/// How long checkpoints leave a snapshot in place after its transfer has failed, so that the
+/// transfer can resume instead of starting over with a new copy of the state.
+const RESUMED_WITHIN: Duration = Duration::from_secs(60);
+
 /// Timeout for writing a replacement snapshot, long enough for a state of any size.
 const REPLACED_WITHIN: Duration = Duration::from_secs(3_600);
 
@@ -192,6 +196,7 @@ impl SnapshotKeeper for Keeper {
             return;
         };
         let task = Arc::clone(&shared);
+        let retained = transfers.store.retain_full();
         shared.spawn(async move {
             let sent = tokio::select! {
                 sent = bulk::send(&task, &transfers, to, epoch, &manifest) => sent,
@@ -210,6 +215,11 @@ impl SnapshotKeeper for Keeper {
                     }
                 }
             }
+            let has_checkpoint = || {
+                let manifests = transfers.store.manifests();
+                manifests.iter().any(|stored| stored.id.is_checkpoint())
+            };
+            let retained = (sent.is_err() && has_checkpoint()).then_some(retained);
             let is_current = transfers.end(to, manifest.id, &sent);
             if is_current && sent.is_ok() {
                 // The peer may have ignored the snapshot, or its acknowledgement may be lost. So
@@ -222,6 +232,10 @@ impl SnapshotKeeper for Keeper {
                 transfers
                     .reports
                     .tell(SnapshotReport::Failed { peer: to, id });
+            }
+            if let Some(_retained) = retained {
+                drop((task, transfers));
+                sleep(RESUMED_WITHIN).await;
             }
         });
     }

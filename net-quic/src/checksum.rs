@@ -1,0 +1,341 @@
+//! Detects replicas that have diverged, by comparing their
+//! [checksums](consensus_core::StateMachine::checksum) at the same log index.
+//!
+//! ```no_run
+//! # async fn run(operator: &net_quic::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! let report = operator.compare_checksums(std::time::Duration::from_secs(600)).await?;
+//! assert!(report.all_agree(), "{report}");
+//! # Ok(())
+//! # }
+//! ```
+
+use crate::{CallError, Client, transport::deadline};
+use consensus_core::{
+    Decoder, Field as _, Index, NodeId, Sequence,
+    service::{
+        Answer, Refusal,
+        checksum::{CLIENT, Command, Reference},
+    },
+};
+use futures_util::future::join_all;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// Timeout for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a leader. Longer than an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A replica that does not respond for this long is reported as unknown.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
+/// Pause between two status requests.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The checksums of a group's replicas at one log index.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ChecksumReport {
+    /// The log index at which the checksums were taken.
+    pub index: Index,
+    /// Each member's checksum, or the reason why it is unknown.
+    pub replicas: BTreeMap<NodeId, Result<u64, String>>,
+}
+
+impl ChecksumReport {
+    fn known(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let replicas = self.replicas.iter();
+        replicas.filter_map(|(node, checksum)| Some((*node, *checksum.as_ref().ok()?)))
+    }
+
+    /// The checksum of more than half of the members, and one member that has it.
+    fn majority(&self) -> Option<(NodeId, u64)> {
+        let count = |value| self.known().filter(|(_, other)| *other == value).count();
+        let is_majority = |(_, value): &(NodeId, u64)| 2 * count(*value) > self.replicas.len();
+        self.known().find(is_majority)
+    }
+
+    /// Whether every member has reported the same checksum.
+    #[must_use]
+    pub fn all_agree(&self) -> bool {
+        self.majority().is_some() && self.diverged().is_empty() && self.unknown().is_empty()
+    }
+
+    /// The members whose checksum differs from the majority's. If there is no majority and any two
+    /// checksums differ, all members that have reported one.
+    #[must_use]
+    pub fn diverged(&self) -> Vec<NodeId> {
+        let majority = self.majority();
+        let differs = |value| match majority {
+            Some((_, majority)) => value != majority,
+            None => self.known().any(|(_, other)| other != value),
+        };
+        let diverged = self.known().filter(|(_, value)| differs(*value));
+        diverged.map(|(node, _)| node).collect()
+    }
+
+    /// The members that have reported no checksum. They may or may not have diverged.
+    #[must_use]
+    pub fn unknown(&self) -> Vec<NodeId> {
+        let replicas = self.replicas.iter();
+        let unknown = replicas.filter(|(_, checksum)| checksum.is_err());
+        unknown.map(|(node, _)| *node).collect()
+    }
+}
+
+/// One line per member, followed by the verdict.
+impl fmt::Display for ChecksumReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (node, checksum) in &self.replicas {
+            match checksum {
+                Ok(value) => writeln!(f, "node {node}: {value:016x}")?,
+                Err(reason) => writeln!(f, "node {node}: unknown: {reason}")?,
+            }
+        }
+        let list = |nodes: &[NodeId]| {
+            let nodes: Vec<_> = nodes.iter().map(|node| format!("node {node}")).collect();
+            nodes.join(", ")
+        };
+        let (index, diverged) = (self.index, self.diverged());
+        match (self.majority(), &diverged[..]) {
+            _ if self.all_agree() => write!(f, "all replicas agree at index {index}"),
+            (_, []) => write!(f, "unknown at index {index}: {}", list(&self.unknown())),
+            (Some(_), _) => write!(f, "DIVERGED at index {index}: {}", list(&diverged)),
+            (None, _) => write!(
+                f,
+                "DIVERGED at index {index}, without a majority: {}",
+                list(&diverged)
+            ),
+        }
+    }
+}
+
+/// Why no checksums were taken.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CompareError {
+    /// The group has no replicated state machine, or its leader runs an earlier release.
+    #[error(
+        "this group does not support checksums: they need raft or multipaxos without shards, and \
+         a leader of release 0.1.2 or later; on nodes with several groups, name the group"
+    )]
+    Unsupported,
+    /// The request was not committed in time.
+    #[error("no leader committed the request; check that most nodes are running")]
+    NoLeader,
+    /// The leader rejected the request.
+    #[error("the leader rejected the request: {0}")]
+    Rejected(Refusal),
+    /// No node responded, or the certificate is not an operator's.
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl Client {
+    /// Makes every replica of this client's group compute its checksum at the same log index, and
+    /// collects the results for up to `timeout`. The group keeps serving. A replica that differs
+    /// from the majority also logs an error and sets its metric `state_diverged`. Requires an
+    /// operator certificate.
+    ///
+    /// # Errors
+    /// If no checksums were taken. A mismatch is not an error: see [`ChecksumReport::all_agree`].
+    pub async fn compare_checksums(
+        &self,
+        timeout: Duration,
+    ) -> Result<ChecksumReport, CompareError> {
+        let until = deadline::within(timeout);
+        let led_until = deadline::within(timeout.min(LEADER_TIMEOUT));
+        self.check_support(led_until).await?;
+        let index = self.commit_checksum(Command::Compute, led_until).await?;
+        let index = Index::take(&mut Decoder::new(index)).map_err(|_| CompareError::Unsupported)?;
+        let members = self.members_at(index, until).await?;
+        let checksum = async |node| (node, self.checksum_of(node, index, until).await);
+        let replicas = join_all(members.into_iter().map(checksum)).await;
+        let report = ChecksumReport {
+            index,
+            replicas: replicas.into_iter().collect(),
+        };
+        if let Some((node, value)) = report.majority() {
+            // Only the nodes' metrics depend on this command; the report is valid without it.
+            let command = Command::Compare(Reference::of_majority(index, node, value));
+            let until = deadline::within(LEADER_TIMEOUT);
+            if let Err(error) = self.commit_checksum(command, until).await {
+                tracing::warn!("the replicas were not sent the majority's checksum: {error}");
+            }
+        }
+        Ok(report)
+    }
+
+    async fn status_of(&self, node: NodeId) -> Result<Value, CallError> {
+        let text = self.inspect(node, REQUEST_TIMEOUT).await?;
+        Ok(serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    /// Any other service would take a checksum command for one of its own operations.
+    async fn check_support(&self, until: Instant) -> Result<(), CompareError> {
+        loop {
+            let mut error = None;
+            let mut has_responded = false;
+            for node in self.nodes() {
+                match self.status_of(node).await {
+                    Ok(status) if status["checksums"].is_object() => return Ok(()),
+                    Ok(_) => has_responded = true,
+                    Err(failed) => error = Some(failed),
+                }
+            }
+            match error {
+                _ if has_responded => return Err(CompareError::Unsupported),
+                Some(error @ CallError::Denied(_)) => return Err(error.into()),
+                Some(error) if Instant::now() >= until => return Err(error.into()),
+                Some(_) => sleep(PAUSE).await,
+                None => return Err(CompareError::NoLeader),
+            }
+        }
+    }
+
+    /// Commits `command`, which is safe to repeat, and returns its result.
+    async fn commit_checksum(
+        &self,
+        command: Command,
+        until: Instant,
+    ) -> Result<bytes::Bytes, CompareError> {
+        loop {
+            let call = self.call(CLIENT, Sequence(0), command.encode(), REQUEST_TIMEOUT);
+            match call.await {
+                Ok(Answer::Done(result)) => return Ok(result),
+                Ok(Answer::Refused(
+                    Refusal::NotLeader(_) | Refusal::Busy | Refusal::ShuttingDown,
+                )) => {}
+                Ok(Answer::Refused(refusal)) => return Err(CompareError::Rejected(refusal)),
+                Err(error @ CallError::Denied(_)) => return Err(error.into()),
+                Ok(Answer::Unknown) | Err(_) => {}
+            }
+            if Instant::now() >= until {
+                return Err(CompareError::NoLeader);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// The members according to a node that has applied `index`. A node that lags may lack some.
+    async fn members_at(
+        &self,
+        index: Index,
+        until: Instant,
+    ) -> Result<BTreeSet<NodeId>, CompareError> {
+        loop {
+            for node in self.preferred().into_iter().chain(self.nodes()) {
+                let status = self.status_of(node).await.unwrap_or_default();
+                let members = members(&status);
+                if status["log"]["applied"].as_u64() >= Some(index.0) && !members.is_empty() {
+                    return Ok(members);
+                }
+            }
+            if Instant::now() >= until {
+                return Err(CallError::Timeout.into());
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn checksum_of(&self, node: NodeId, index: Index, until: Instant) -> Result<u64, String> {
+        let mut responded = Instant::now();
+        loop {
+            let obstacle = match self.status_of(node).await {
+                Ok(status) => match progress(&status, index) {
+                    Progress::Finished(checksum) => return checksum,
+                    Progress::Waiting(reason) => {
+                        responded = Instant::now();
+                        reason.to_owned()
+                    }
+                },
+                Err(error) => error.to_string(),
+            };
+            if Instant::now() >= until.min(responded + UNREACHABLE_AFTER) {
+                return Err(obstacle);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+fn members(status: &Value) -> BTreeSet<NodeId> {
+    let lists = ["voters", "outgoing", "learners"].map(|kind| status["members"][kind].as_array());
+    let members = lists.into_iter().flatten().flatten();
+    let ids = members.filter_map(|member| u16::try_from(member["node"].as_u64()?).ok());
+    ids.map(NodeId).collect()
+}
+
+/// How far a replica is with one checksum.
+#[derive(PartialEq, Eq, Debug)]
+enum Progress {
+    Waiting(&'static str),
+    Finished(Result<u64, String>),
+}
+
+fn progress(status: &Value, index: Index) -> Progress {
+    let unknown = |reason: &str| Progress::Finished(Err(reason.to_owned()));
+    let Some(recent) = status["checksums"]["recent"].as_array() else {
+        return unknown("the node has no replica that supports checksums; upgrade or start it");
+    };
+    let Some(record) = recent.iter().find(|record| record["index"] == index.0) else {
+        return match status["log"]["applied"].as_u64() >= Some(index.0) {
+            true => unknown("the node passed this index in a snapshot or a restart; try again"),
+            false => Progress::Waiting("the node has not applied this index yet"),
+        };
+    };
+    match (record["value"].as_str(), record["error"].as_str()) {
+        (Some(value), _) => match u64::from_str_radix(value, 16) {
+            Ok(value) => Progress::Finished(Ok(value)),
+            Err(_) => unknown("the node reported an invalid checksum"),
+        },
+        (None, Some(error)) => unknown(error),
+        (None, None) => Progress::Waiting("still computing; allow more time"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn verdict(checksums: &[Option<u64>]) -> (bool, String) {
+        let checksums = checksums.iter().map(|value| value.ok_or("down".to_owned()));
+        let report = ChecksumReport {
+            index: Index(9),
+            replicas: (1..).map(NodeId).zip(checksums).collect(),
+        };
+        let last = report.to_string().lines().last().unwrap().to_owned();
+        (report.all_agree(), last)
+    }
+
+    #[test]
+    fn a_report_names_the_minority_and_never_takes_unknown_for_equal() {
+        let (a, b) = (Some(1), Some(2));
+        assert!(verdict(&[a, a, a]).0);
+        for (checksums, expected) in [
+            (&[b, a, a][..], "DIVERGED at index 9: node 1"),
+            (&[a, a, None], "unknown at index 9: node 3"),
+            (&[None], "unknown at index 9: node 1"),
+            (
+                &[a, b, None],
+                "DIVERGED at index 9, without a majority: node 1, node 2",
+            ),
+        ] {
+            assert_eq!(verdict(checksums), (false, expected.to_owned()));
+        }
+    }
+
+    #[test]
+    fn a_node_that_skipped_the_index_or_runs_an_earlier_release_is_unknown() {
+        let at = |applied| json!({ "log": { "applied": applied }, "checksums": { "recent": [] } });
+        assert!(matches!(progress(&at(8), Index(9)), Progress::Waiting(_)));
+        for status in [at(9), json!({ "log": { "applied": 9 } })] {
+            let progress = progress(&status, Index(9));
+            assert!(matches!(progress, Progress::Finished(Err(_))));
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! A replica's side of divergence detection: computes its checksums in the background, and compares
+//! them with the reference in the log. See [`consensus_core::service::checksum`].
+
+use super::{RunningNode, assembly::Ended};
+use crate::{Endpoint, transport::snapshots::blocking};
+use consensus_core::{
+    GroupId, Index, NodeId, Sequence,
+    runtime::{Handle, Runnable, Watch},
+    service::checksum::{CLIENT, Checker, Checksum, ChecksumError, Command, Reference},
+};
+use serde_json::json;
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+
+/// How many checksums a replica remembers, so that concurrent comparisons each find theirs.
+const RECORDS_MAX: usize = 8;
+/// How long a leader waits for its own command. It may have lost its quorum.
+const COMMITTED_WITHIN: Duration = Duration::from_secs(30);
+
+/// The checksums of one replica.
+pub(super) struct Checksums {
+    group: GroupId,
+    node: NodeId,
+    state: Mutex<State>,
+    /// Signals a queued computation or a new interval.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// In log order.
+    records: VecDeque<Record>,
+    /// The next computation. At most one waits, because each holds a view of the state.
+    queued: Option<(Index, Checksum)>,
+    /// The newest comparison with another node.
+    comparison: Option<Comparison>,
+    interval: Option<Duration>,
+}
+
+struct Record {
+    index: Index,
+    /// `None` until the computation has finished.
+    own: Option<Result<u64, ChecksumError>>,
+    reference: Option<Reference>,
+}
+
+/// The result of comparing this replica's checksum with a reference.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Comparison {
+    pub(super) index: Index,
+    pub(super) with: NodeId,
+    pub(super) is_equal: bool,
+}
+
+impl State {
+    fn record(&mut self, index: Index) -> Option<&mut Record> {
+        self.records.iter_mut().find(|record| record.index == index)
+    }
+}
+
+impl Checker for Checksums {
+    fn compute(&self, index: Index, checksum: Result<Checksum, ChecksumError>) {
+        let mut state = self.state();
+        if state.records.len() == RECORDS_MAX {
+            state.records.pop_front();
+        }
+        state.records.push_back(Record {
+            index,
+            own: checksum.as_ref().err().cloned().map(Err),
+            reference: None,
+        });
+        if let Ok(checksum) = checksum
+            && let Some((skipped, _)) = state.queued.replace((index, checksum))
+            && let Some(record) = state.record(skipped)
+        {
+            let reason = "skipped: the node was still computing an earlier checksum";
+            record.own = Some(Err(ChecksumError::new(reason)));
+        }
+        self.changed.notify_one();
+    }
+
+    fn compare(&self, reference: Reference) {
+        let mut state = self.state();
+        // A majority's checksum shows which replica is wrong; the leader's must not replace it.
+        if let Some(record) = state.record(reference.index)
+            && record.reference.is_none_or(|known| !known.is_majority)
+        {
+            record.reference = Some(reference);
+            self.update_comparison(&mut state, reference.index);
+        }
+    }
+}
+
+impl Checksums {
+    pub(super) fn new(group: GroupId, node: NodeId) -> Arc<Self> {
+        Arc::new(Self {
+            group,
+            node,
+            state: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `None` until this replica has compared a checksum with that of another node.
+    pub(super) fn comparison(&self) -> Option<Comparison> {
+        self.state().comparison
+    }
+
+    /// The part of the node's status that [`compare_checksums`](crate::Client::compare_checksums)
+    /// reads. Checksums are strings, because many JSON parsers round large numbers.
+    pub(super) fn status(&self) -> serde_json::Value {
+        let comparison = self.comparison().map(|comparison| {
+            json!({
+                "index": comparison.index.0,
+                "with": comparison.with.0,
+                "equal": comparison.is_equal,
+            })
+        });
+        let record = |record: &Record| {
+            let own = record.own.as_ref();
+            json!({
+                "index": record.index.0,
+                "value": own.and_then(|own| own.as_ref().ok()).map(|value| format!("{value:016x}")),
+                "error": own.and_then(|own| own.as_ref().err()).map(ToString::to_string),
+            })
+        };
+        let recent: Vec<_> = self.state().records.iter().map(record).collect();
+        json!({ "recent": recent, "comparison": comparison })
+    }
+
+    fn finish(&self, index: Index, own: Result<u64, ChecksumError>) {
+        let mut state = self.state();
+        if let Some(record) = state.record(index) {
+            record.own = Some(own);
+            self.update_comparison(&mut state, index);
+        }
+    }
+
+    /// Compares at `index` if both the own checksum and the reference are known.
+    fn update_comparison(&self, state: &mut State, index: Index) {
+        if state.comparison.is_some_and(|newest| newest.index > index) {
+            return;
+        }
+        let Some(&mut Record {
+            own: Some(Ok(own)),
+            reference: Some(reference),
+            ..
+        }) = state.record(index)
+        else {
+            return;
+        };
+        let (node, with, is_equal) = (self.node, reference.node, own == reference.value);
+        // A leader learns nothing from its own checksum. Its followers report any mismatch.
+        let is_informative = with != node || reference.is_majority;
+        state.comparison = is_informative.then_some(Comparison {
+            index,
+            with,
+            is_equal,
+        });
+        if !is_equal {
+            tracing::error!(
+                group = self.group.0,
+                "replicas have diverged: at index {index}, node {node} has checksum {own:016x} and \
+                 node {with} has {:016x}; replace the replica that differs from the majority",
+                reference.value
+            );
+        }
+    }
+
+    /// Runs the computations until the replica stops.
+    pub(super) fn start(self: Arc<Self>, endpoint: &Endpoint, replica: Replica, ended: Ended) {
+        endpoint.spawn(async move {
+            tokio::select! {
+                never = self.run(&replica) => match never {},
+                _ = ended => {}
+            }
+        });
+    }
+
+    async fn run(&self, replica: &Replica) -> Infallible {
+        let leads = || replica.watch.led().borrow().1 == Some(self.node);
+        loop {
+            let (queued, interval) = {
+                let mut state = self.state();
+                (state.queued.take(), state.interval)
+            };
+            if let Some((index, checksum)) = queued {
+                let own = compute(checksum).await;
+                self.finish(index, own.clone());
+                match own {
+                    Ok(value) if leads() => {
+                        let reference = Reference::of_leader(index, self.node, value);
+                        replica.propose(Command::Compare(reference)).await;
+                    }
+                    Ok(_) => {}
+                    Err(error) => {
+                        tracing::warn!(group = self.group.0, "no checksum at {index}: {error}");
+                    }
+                }
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => {}
+                () = sleep(interval.unwrap_or_default()), if interval.is_some() => if leads() {
+                    replica.propose(Command::Compute).await;
+                }
+            }
+        }
+    }
+}
+
+/// The running replica whose checksums are computed.
+pub(super) struct Replica {
+    pub(super) handle: Handle,
+    pub(super) watch: Watch,
+}
+
+impl Replica {
+    /// Does not retry: after a lost command the replicas are compared at the next interval.
+    async fn propose(&self, command: Command) {
+        let reply = self.handle.call(CLIENT, Sequence(0), command.encode());
+        let _ = timeout(COMMITTED_WITHIN, reply).await;
+    }
+}
+
+/// Dropping the future cancels the computation, so that a node does not wait for it to shut down.
+async fn compute(checksum: Checksum) -> Result<u64, ChecksumError> {
+    let awaited = Arc::new(());
+    let waiter = Arc::downgrade(&awaited);
+    blocking(move || {
+        let compute = || checksum.compute(&|| waiter.strong_count() == 0);
+        catch_unwind(AssertUnwindSafe(compute))
+            .unwrap_or_else(|_| Err(ChecksumError::new("the computation panicked")))
+    })
+    .await
+}
+
+impl<A: Runnable> RunningNode<A> {
+    /// While this node leads, makes all replicas compare their
+    /// [checksums](consensus_core::StateMachine::checksum), with a pause of `interval` between two
+    /// comparisons. Call it on every node. A follower that differs from the leader logs an error
+    /// and sets the metric `state_diverged`.
+    ///
+    /// Zero turns this off, which is the default. It has no effect without a replicated log.
+    pub fn compare_checksums_every(&self, interval: Duration) {
+        if let Some(checksums) = &self.inspected.checksums {
+            checksums.state().interval = Some(interval).filter(|interval| !interval.is_zero());
+            checksums.changed.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: NodeId = NodeId(2);
+
+    fn computing(indexes: &[u64]) -> Arc<Checksums> {
+        let checksums = Checksums::new(GroupId(0), OWN);
+        for index in indexes {
+            checksums.compute(Index(*index), Ok(Checksum::deferred(|_| Ok(()))));
+            checksums.state().queued = None;
+        }
+        checksums
+    }
+
+    fn verdict(checksums: &Checksums) -> Option<(u64, bool)> {
+        let comparison = checksums.comparison()?;
+        Some((comparison.index.0, comparison.is_equal))
+    }
+
+    #[test]
+    fn a_slow_replica_compares_when_it_has_finished_and_a_failed_one_never() {
+        let checksums = computing(&[5, 9]);
+        checksums.compare(Reference::of_leader(Index(5), NodeId(1), 7));
+        checksums.compare(Reference::of_leader(Index(9), NodeId(1), 8));
+        assert_eq!(verdict(&checksums), None);
+        checksums.finish(Index(5), Ok(6));
+        assert_eq!(verdict(&checksums), Some((5, false)));
+        checksums.finish(Index(9), Err(ChecksumError::new("unreadable")));
+        assert_eq!(verdict(&checksums), Some((5, false)));
+    }
+
+    #[test]
+    fn the_majority_overrules_the_leader_in_either_order() {
+        let leader = Reference::of_leader(Index(5), OWN, 6);
+        let majority = Reference::of_majority(Index(5), NodeId(1), 7);
+        for references in [[leader, majority], [majority, leader]] {
+            let checksums = computing(&[5]);
+            checksums.finish(Index(5), Ok(6));
+            for reference in references {
+                checksums.compare(reference);
+            }
+            assert_eq!(verdict(&checksums), Some((5, false)));
+        }
+    }
+
+    #[test]
+    fn a_leader_does_not_count_as_equal_to_itself() {
+        let checksums = computing(&[5]);
+        checksums.finish(Index(5), Ok(6));
+        checksums.compare(Reference::of_leader(Index(5), OWN, 6));
+        assert_eq!(verdict(&checksums), None);
+    }
+}

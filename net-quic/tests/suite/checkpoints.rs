@@ -1,0 +1,220 @@
+//! Real nodes whose state machine keeps its state on disk, so that checkpoints truncate the log.
+#![allow(clippy::unwrap_used)]
+
+use crate::cluster::{PATIENCE, until};
+use bytes::Bytes;
+use consensus_core::{Index, NodeId, OnDisk, StateMachine};
+use multipaxos::MultiPaxos;
+use net_quic::{
+    ClusterDir,
+    backup::{Backup, BackupOptions},
+    node::LogProtocol,
+    processes::free_addresses,
+    recovery::{self, RecoveryError, Survivor},
+    testing::TestCluster,
+};
+use raft::Raft;
+use std::{
+    fs, iter,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+/// A few commands of this size fill the snapshot interval of a [`TestCluster`].
+const COMMAND: [u8; 6_000] = [0; 6_000];
+
+#[derive(Clone, Default)]
+struct Stored {
+    count: u64,
+    applied: Index,
+    owner: Option<String>,
+    snapshots: u32,
+}
+
+/// Counts commands. Its clones stand for one file, which survives a restart.
+#[derive(Clone, Default)]
+struct Counter(Arc<Mutex<Stored>>);
+
+impl Counter {
+    fn stored(&self) -> MutexGuard<'_, Stored> {
+        self.0.lock().unwrap()
+    }
+
+    fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.stored().clone())))
+    }
+
+    async fn reaches(&self, count: u64) {
+        until("the replica has every command", || {
+            self.stored().count == count
+        })
+        .await;
+    }
+}
+
+impl StateMachine for Counter {
+    fn apply(&mut self, index: Index, _: &[u8]) -> Bytes {
+        let mut stored = self.stored();
+        (stored.count, stored.applied) = (stored.count + 1, index);
+        stored.count.to_string().into()
+    }
+
+    fn applied(&self) -> Index {
+        self.stored().applied
+    }
+
+    fn make_durable(&mut self) -> Option<Index> {
+        Some(self.applied())
+    }
+
+    fn on_disk(&self) -> Option<OnDisk> {
+        Some(OnDisk::new("counter.db", self.stored().owner.clone()))
+    }
+
+    fn set_owner(&mut self, owner: &str) {
+        self.stored().owner = Some(owner.to_owned());
+    }
+
+    type Snapshot = iter::Once<Bytes>;
+
+    fn snapshot(&self) -> Self::Snapshot {
+        let mut stored = self.stored();
+        stored.snapshots += 1;
+        iter::once(format!("{} {}", stored.count, stored.applied).into())
+    }
+
+    fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
+        let text = chunks.next().ok_or("empty")?;
+        let (count, applied) = str::from_utf8(&text).unwrap().split_once(' ').unwrap();
+        let mut stored = self.stored();
+        (stored.count, stored.applied) = (count.parse().unwrap(), Index(applied.parse().unwrap()));
+        Ok(())
+    }
+}
+
+/// Returns the result of the last command.
+async fn write(cluster: &ClusterDir, commands: u64) -> u64 {
+    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+    let mut count = Bytes::new();
+    for _ in 0..commands {
+        count = session.call(&COMMAND[..]).await.unwrap();
+    }
+    str::from_utf8(&count).unwrap().parse().unwrap()
+}
+
+/// A single node, which has applied ten commands and truncated its log without a snapshot.
+async fn truncated<A: LogProtocol<Options: Send>>() -> (TestCluster<A, Counter>, Counter) {
+    let state = Counter::default();
+    let file = state.clone();
+    let cluster = TestCluster::<A, _>::start(1, move |_, _| file.clone()).await;
+    assert_eq!(write(cluster.dir(), 10).await, 10);
+    until("the log is truncated", || {
+        let log = cluster.node(NodeId(1)).status().log;
+        log.is_some_and(|log| log.base > Index::ZERO)
+    })
+    .await;
+    assert_eq!(state.stored().snapshots, 0);
+    (cluster, state)
+}
+
+/// Starts the only node of a new cluster with an empty state, and returns the result of a command.
+async fn next_count<A: LogProtocol>(cluster: &ClusterDir) -> u64 {
+    let node = cluster.start::<A, _>(NodeId(1), Counter::default());
+    let node = node.await.unwrap();
+    let count = write(cluster, 1).await;
+    node.shutdown().await.unwrap();
+    count
+}
+
+async fn serves_a_backup_and_a_blank_node<A: LogProtocol<Options: Send>>() {
+    let (mut cluster, state) = truncated::<A>().await;
+    cluster.stop(NodeId(1)).await;
+    cluster.run(NodeId(1)).await;
+    assert_eq!(write(cluster.dir(), 1).await, 11);
+    assert_eq!(state.stored().snapshots, 0);
+
+    let dir = cluster.dir().clone();
+    let file = dir.data(NodeId(1)).with_extension("backup");
+    let (operator, options) = (dir.operator().unwrap(), BackupOptions::default());
+    let backup = operator.backup(&file, &options).await.unwrap();
+    let restored = file.with_extension("restored");
+    let restored = recovery::restore::<A>(&backup, &restored, &free_addresses(1)).unwrap();
+    assert_eq!(next_count::<A>(&restored).await, 12);
+
+    assert_eq!(write(&dir, 9).await, 20);
+    until("a checkpoint has retired the backup's snapshot", || {
+        Backup::newest_in(&dir.data(NodeId(1)).join("snapshots")).is_none()
+    })
+    .await;
+    let (blank, address) = (Counter::default(), free_addresses(1)[0]);
+    let joined = dir.join::<A, _>(NodeId(2), address, blank.clone(), PATIENCE);
+    let joined = joined.await.unwrap();
+    blank.reaches(20).await;
+    assert!(joined.snapshots().received > 0);
+    joined.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raft_copies_the_state_only_for_a_backup_or_a_blank_node() {
+    serves_a_backup_and_a_blank_node::<Raft>().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn multipaxos_copies_the_state_only_for_a_backup_or_a_blank_node() {
+    serves_a_backup_and_a_blank_node::<MultiPaxos>().await;
+}
+
+async fn recovers<A: LogProtocol<Options: Send>>() {
+    let (mut cluster, state) = truncated::<A>().await;
+    let behind_its_log = state.copy();
+    // Too short for another checkpoint.
+    let client = cluster.dir().client().unwrap();
+    let mut session = client.session(PATIENCE).await.unwrap();
+    assert_eq!(session.call("short").await.unwrap(), "11");
+    cluster.stop(NodeId(1)).await;
+    let data = cluster.dir().data(NodeId(1));
+    let survivor = Survivor::read::<A>(&data).unwrap();
+    assert!(survivor.needs_state());
+
+    let new = data.with_extension("recovered");
+    let error = recovery::recover::<A>(&survivor, &new, &free_addresses(1)).unwrap_err();
+    assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
+    let recover =
+        |state| recovery::recover_with_state::<A, _>(&survivor, state, &new, &free_addresses(1));
+    let foreign = state.copy();
+    foreign.stored().owner = Some("another node".into());
+    for wrong in [Counter::default(), foreign] {
+        let error = recover(wrong).unwrap_err();
+        assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
+    }
+
+    let mut ahead_of_its_log = state.copy();
+    ahead_of_its_log.apply(Index(survivor.last().0 + 3), b"");
+    for (state, count) in [(behind_its_log, 11), (state, 11), (ahead_of_its_log, 12)] {
+        let before = state.stored().count;
+        let recovered = recover(state.clone()).unwrap();
+        assert_eq!(state.stored().count, before, "the state is only read");
+        assert_eq!(next_count::<A>(&recovered).await, count + 1);
+        fs::remove_dir_all(&new).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raft_recovers_from_a_survivor_and_its_state() {
+    recovers::<Raft>().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn multipaxos_recovers_from_a_survivor_and_its_state() {
+    recovers::<MultiPaxos>().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_state_is_lost_stops_and_names_the_file() {
+    let (mut cluster, state) = truncated::<Raft>().await;
+    cluster.stop(NodeId(1)).await;
+    *state.stored() = Stored::default();
+    cluster.run(NodeId(1)).await;
+    let error = net_quic::explain(&cluster.ended(NodeId(1)).await.unwrap_err());
+    let is_explained = error.contains("counter.db has applied entries up to 0");
+    assert!(is_explained && error.contains("rejoin"), "{error}");
+}
