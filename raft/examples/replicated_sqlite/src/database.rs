@@ -10,13 +10,17 @@
 
 use crate::{
     backup::{Backup, TemporaryCopy},
+    checksum,
     guard::{Budget, Failure, Guard, LENGTH_MAX},
     policy::{APPLIED, Mode},
     response,
     script::Script,
 };
 use bytes::Bytes;
-use consensus_core::{Index, OnDisk, StateMachine};
+use consensus_core::{
+    Index, OnDisk, StateMachine,
+    service::checksum::{Checksum, ChecksumError},
+};
 use rusqlite::{Connection, Error, ErrorCode, OpenFlags, OptionalExtension as _, ffi};
 use std::{
     collections::BTreeSet,
@@ -266,6 +270,14 @@ impl Database {
         connection.execute_batch("PRAGMA synchronous = normal")
     }
 
+    /// Opens a read transaction, which sees the database as it is now, whatever is written later.
+    fn freeze(&self) -> rusqlite::Result<Connection> {
+        let frozen = Connection::open_with_flags(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        frozen.execute_batch("BEGIN")?;
+        frozen.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+        Ok(frozen)
+    }
+
     fn query(&self, text: &[u8]) -> Result<String, Failure> {
         let script = Script::parse(text).map_err(Failure::Rejected)?;
         let connection = &self.reader.connection;
@@ -367,6 +379,18 @@ impl StateMachine for Database {
         self.applied
     }
 
+    fn make_durable(&mut self) -> Option<Index> {
+        or_stop(self.sync());
+        Some(self.applied)
+    }
+
+    fn checksum(&self) -> Option<Checksum> {
+        let frozen = self.freeze().map_err(ChecksumError::new);
+        Some(Checksum::deferred(|digest| {
+            checksum::write(&frozen?, digest)
+        }))
+    }
+
     fn on_disk(&self) -> Option<OnDisk> {
         let owner = Some(self.owner.clone()).filter(|owner| !owner.is_empty());
         Some(OnDisk::new(self.file.display().to_string(), owner))
@@ -399,14 +423,7 @@ impl StateMachine for Database {
     type Snapshot = Backup;
 
     fn snapshot(&self) -> Backup {
-        // A read transaction sees the database as it is now, whatever is written meanwhile.
-        let frozen = Connection::open_with_flags(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY);
-        let frozen = frozen.and_then(|frozen| {
-            frozen.execute_batch("BEGIN")?;
-            frozen.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
-            Ok(frozen)
-        });
-        match frozen {
+        match self.freeze() {
             Ok(frozen) => Backup::Frozen(frozen, self.file.clone()),
             Err(error) => Backup::Failed(error.to_string()),
         }

@@ -166,6 +166,8 @@ impl Guard {
         functions::restrict(&connection)?;
         // A command is durable in the log before it is applied, so a commit need not sync.
         connection.pragma_update(None, "synchronous", "normal")?;
+        // Shrinks SQLite's write-ahead log after a restore or a long read has let it grow.
+        connection.pragma_update(None, "journal_size_limit", 64 << 20)?;
         Self::new(connection)
     }
 

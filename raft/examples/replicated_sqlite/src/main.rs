@@ -15,6 +15,9 @@
 //! its log index, so a restarted node continues after that index. A text that only reads is a
 //! *query*: it never enters the log, and the leader serves it. Start reading at `database.rs`.
 //!
+//! The database is copied only for a backup or for a node that needs entries which the log no
+//! longer has. `tests/long_run.rs` measures memory and restarts with a large database.
+//!
 //! | | query | command |
 //! |---|---|---|
 //! | limit | one second | 100 million SQLite steps; far fewer with rows above 64 KiB |
@@ -34,6 +37,7 @@
 //! feature `bundled`. Before an upgrade, stop the clients and let all nodes catch up.
 
 mod backup;
+mod checksum;
 mod database;
 mod functions;
 mod guard;
@@ -43,14 +47,32 @@ mod script;
 
 use consensus_core::NodeId;
 use database::Database;
-use net_quic::ClusterDir;
+use net_quic::{
+    ClusterDir,
+    node::ReplicaNode,
+    recovery::{self, Survivor},
+};
 use raft::Raft;
-use std::{env, error::Error, io, process::ExitCode, time::Duration};
+use std::{
+    env,
+    error::Error,
+    io::{self, Write as _},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
 const USAGE: &str = "usage: replicated_sqlite DIR ADDRESS,ADDRESS,… COMMAND
-  run NODE [BYTES]   a node in the foreground, with a snapshot after so many bytes of commands
+  run NODE [BYTES]   a node in the foreground, which truncates its log after so many bytes of commands
+  join NODE ADDRESS  the same for a new node, which the cluster adds
+  checksum           compares the databases of all nodes
+  recover DATA       creates a new cluster in DIR from the data directory and database of a stopped node
   sql TEXT           prints the rows, or what went wrong; the statements of one text are one transaction
   sql -              reads the text from standard input";
+
+/// For steps that read or copy the whole database.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -68,25 +90,34 @@ async fn run() -> Result<(), Box<dyn Error>> {
         return Err(USAGE.into());
     };
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
+    if let ["recover", data] = command {
+        return recover(data.as_ref(), dir.as_ref(), &addresses?);
+    }
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     match command {
         ["run", node, bytes @ ..] => {
-            // What the node has to say, such as who leads. It goes on when its terminal is closed.
-            let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-            log.with_ansi(false).log_internal_errors(false).init();
+            log_to_stderr();
             let node = NodeId(node.parse()?);
             let cluster = match bytes {
                 [bytes] => cluster.with_snapshot_every(bytes.parse()?),
                 _ => cluster,
             };
-            // Beside the node's log: the two belong together.
-            let file = cluster.data(node).with_extension("sqlite");
-            let database = Database::open(&file)?;
-            Ok(cluster
-                .start::<Raft, _>(node, database)
-                .await?
-                .wait()
-                .await?)
+            let database = Database::open(&database_of(&cluster.data(node)))?;
+            serve(cluster.start(node, database).await?).await
+        }
+        ["join", node, address] => {
+            log_to_stderr();
+            let (node, address) = (NodeId(node.parse()?), address.parse()?);
+            let database = Database::open(&database_of(&cluster.data(node)))?;
+            serve(cluster.join(node, address, database, LONG_TIMEOUT).await?).await
+        }
+        ["checksum"] => {
+            let report = cluster.operator()?.compare_checksums(LONG_TIMEOUT).await?;
+            if !report.all_agree() {
+                return Err(report.to_string().into());
+            }
+            println!("{report}");
+            Ok(())
         }
         ["sql", text] => {
             let text = match *text {
@@ -100,4 +131,30 @@ async fn run() -> Result<(), Box<dyn Error>> {
         }
         _ => Err(USAGE.into()),
     }
+}
+
+/// The database is beside the node's data directory, because the two belong together.
+fn database_of(data: &Path) -> PathBuf {
+    data.with_extension("sqlite")
+}
+
+/// The node keeps running when its terminal is closed.
+fn log_to_stderr() {
+    let log = tracing_subscriber::fmt().with_writer(io::stderr);
+    log.with_ansi(false).log_internal_errors(false).init();
+}
+
+async fn serve(mut node: ReplicaNode<Raft>) -> Result<(), Box<dyn Error>> {
+    if node.wait_until_ready().await.is_some() {
+        let _ = writeln!(io::stdout(), "node {} is ready", node.id());
+    }
+    Ok(node.wait().await?)
+}
+
+fn recover(data: &Path, dir: &Path, addresses: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
+    let survivor = Survivor::read::<Raft>(data)?;
+    let database = Database::open(&database_of(data))?;
+    recovery::recover_with_state::<Raft, _>(&survivor, database, dir, addresses)?;
+    println!("{survivor}; entries that only other nodes had are lost");
+    Ok(())
 }

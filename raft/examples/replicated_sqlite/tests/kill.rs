@@ -21,7 +21,7 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const KILLS: u64 = 40;
 /// Longer than anything here takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Commands between two snapshots: few, so that nodes die while they take and receive some.
+/// Bytes of commands between two checkpoints: few, so that nodes die while they take some.
 const SNAPSHOT_BYTES: &str = "4000";
 
 fn start(dir: &Path) -> (Processes, ClusterDir) {
@@ -141,6 +141,35 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     let once: BTreeSet<i64> = rows.iter().copied().collect();
     assert_eq!(rows.len(), once.len(), "a command was carried out twice");
     assert_eq!(once, acknowledged, "rows that were acknowledged");
+
+    // A node that is still replaying its log may report no checksum, so wait for a verdict.
+    let operator = cluster.operator().unwrap();
+    let compare = async || loop {
+        let report = operator.compare_checksums(TIMEOUT).await.unwrap();
+        if report.unknown().is_empty() {
+            return report;
+        }
+    };
+    let report = timeout(TIMEOUT, compare()).await.unwrap();
+    assert!(report.all_agree(), "{report}");
+    let outside = Connection::open(&files[1]).unwrap();
+    outside.busy_timeout(TIMEOUT).unwrap();
+    let planted = outside.execute("UPDATE numbers SET text = 'planted' WHERE rowid = 1", []);
+    assert_eq!(planted, Ok(1));
+    let report = timeout(TIMEOUT, compare()).await.unwrap();
+    assert_eq!(report.diverged(), [NODES[1]], "{report}");
+
+    // All nodes but one are lost.
+    NODES.iter().for_each(|node| nodes.kill(*node));
+    let program = env!("CARGO_BIN_EXE_replicated_sqlite").into();
+    let recovered = Processes::new(program, dir.join("recovered"), 1);
+    let survivor = cluster.data(NODES[0]);
+    recovered
+        .ask(&["recover", survivor.to_str().unwrap()])
+        .unwrap();
+    run(&recovered, NODES[0]);
+    let count = recovered.ask(&["sql", "SELECT count(*) FROM numbers"]);
+    assert_eq!(count, Ok(rows.len().to_string()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,10 @@
 //! every response and on the final contents.
 #![allow(clippy::unwrap_used)]
 
-use super::{tests::Directory, *};
+use super::{
+    tests::{Directory, checksum_of},
+    *,
+};
 use rusqlite::types::Value;
 
 const COMMANDS: usize = 200;
@@ -198,6 +201,13 @@ fn check(seed: u64) {
         }
     }
     assert_eq!(contents(&restarting), contents(&steady), "seed {seed}");
+    steady.end_batch();
+    restarting.end_batch();
+    assert_eq!(
+        checksum_of(&restarting),
+        checksum_of(&steady),
+        "seed {seed}"
+    );
 }
 
 /// `SEEDS=1000 cargo test agree` runs more seeds.

@@ -618,3 +618,35 @@ fn the_owner_is_hidden_and_survives_a_restore() {
     assert_eq!((owner(&a), owner(&b)), (Some("a".into()), Some("b".into())));
     assert_eq!(b.applied(), Index(2));
 }
+
+pub fn checksum_of(database: &Database) -> u64 {
+    database.checksum().unwrap().compute(&|| false).unwrap()
+}
+
+#[test]
+fn the_checksum_changes_with_the_content_but_not_with_the_owner_or_later_commands() {
+    let directory = Directory::new("checksum");
+    let mut database = directory.open();
+    let tables = r#"CREATE TABLE "a""b" (x); CREATE TABLE keyed (k PRIMARY KEY, v) WITHOUT ROWID;
+        CREATE VIRTUAL TABLE texts USING fts5(body); INSERT INTO "a""b" VALUES (1)"#;
+    accept(&mut database, tables, "");
+    let (pending, original) = (database.checksum().unwrap(), checksum_of(&database));
+    database.set_owner("another");
+    assert_eq!(checksum_of(&database), original);
+
+    let mut seen = BTreeSet::from([original]);
+    let outside = Connection::open(&database.file).unwrap();
+    for change in [
+        r#"UPDATE "a""b" SET x = '1'"#,
+        r#"UPDATE "a""b" SET x = x'31'"#,
+        r#"UPDATE "a""b" SET rowid = 9"#,
+        "INSERT INTO keyed VALUES (1, NULL)",
+        "INSERT INTO texts VALUES ('word')",
+        "CREATE INDEX by_value ON keyed (v)",
+        "PRAGMA user_version = 3",
+    ] {
+        outside.execute_batch(change).unwrap();
+        assert!(seen.insert(checksum_of(&database)), "{change}");
+    }
+    assert_eq!(pending.compute(&|| false), Ok(original));
+}

@@ -1,0 +1,289 @@
+//! A long run of three node processes with a database that is much larger than their memory.
+//! Linux only. With the defaults it takes over ten minutes and needs about 40 GB of disk space.
+//!
+//! ```text
+//! MEGABYTES=5000 DURATION=600 cargo test --release --test long_run -- --ignored --nocapture
+//! ```
+//!
+//! Clients write throughout, at the rate that reaches `MEGABYTES` after `DURATION` seconds. At
+//! `REPLACE_AT` percent of that size (default 50), a node is replaced by a blank one. Once that has
+//! caught up, random nodes are killed at random moments, at least `KILLS` times (default 10).
+//! `SEED` repeats those choices, and `TMPDIR` selects the disk.
+#![allow(clippy::unwrap_used)]
+
+use consensus_core::{NodeId, runtime::Management as _, runtime::until_known};
+use net_quic::{ClusterDir, SessionPool, processes::free_addresses};
+use std::{
+    collections::BTreeMap,
+    env,
+    fs::{self, File},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    io::{BufRead as _, BufReader},
+    net::SocketAddr,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+const MEMORY_MAX_MIB: u64 = 300;
+const RESTART_MAX: Duration = Duration::from_secs(2);
+/// Longer than any single step takes.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+const WRITERS: usize = 8;
+const ROWS_PER_COMMAND: u64 = 8;
+const ROW_BYTES: u64 = 4_000;
+
+fn parameter(name: &str, default: u64) -> u64 {
+    env::var(name).map_or(default, |value| value.parse().expect(name))
+}
+
+fn random(seed: u64, draw: u64) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (seed, draw).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The node processes and their directory, which are removed on drop.
+struct Nodes {
+    dir: PathBuf,
+    addresses: Vec<SocketAddr>,
+    running: Mutex<BTreeMap<NodeId, Child>>,
+    /// The peak resident memory of each node over all its starts, in KiB.
+    peaks: Mutex<BTreeMap<NodeId, u64>>,
+}
+
+impl Nodes {
+    fn log(&self, node: NodeId) -> PathBuf {
+        self.dir.join(format!("node-{node}.log"))
+    }
+
+    /// Starts a node, and returns the time until it has every committed command.
+    async fn start(&self, node: NodeId, words: &[&str]) -> Duration {
+        let addresses: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log(node));
+        let began = Instant::now();
+        let mut child = Command::new(env!("CARGO_BIN_EXE_replicated_sqlite"))
+            .arg(&self.dir)
+            .arg(addresses.join(","))
+            .args(words)
+            .stdout(Stdio::piped())
+            .stderr(log.unwrap())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        self.running.lock().unwrap().insert(node, child);
+        let line = timeout(TIMEOUT, spawn_blocking(move || lines.next())).await;
+        let line = line.expect("the node becomes ready").unwrap();
+        assert!(line.is_some(), "node {node} exited while it started");
+        began.elapsed()
+    }
+
+    async fn run(&self, node: NodeId) -> Duration {
+        self.start(node, &["run", &node.to_string()]).await
+    }
+
+    /// Reads the kernel's high-water marks, which also cover the time between two samples.
+    fn sample_memory(&self) {
+        for (node, child) in &*self.running.lock().unwrap() {
+            let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+            let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+            // A process that has exited has no such line; `kill` reports it.
+            let Some(peak) = peak else { continue };
+            let peak = peak.trim_end_matches("kB").trim().parse().unwrap();
+            let mut peaks = self.peaks.lock().unwrap();
+            let known = peaks.entry(*node).or_default();
+            *known = (*known).max(peak);
+        }
+    }
+
+    /// Sends SIGKILL.
+    fn kill(&self, node: NodeId) {
+        self.sample_memory();
+        let mut child = self.running.lock().unwrap().remove(&node).unwrap();
+        assert_eq!(child.try_wait().unwrap(), None, "node {node} exited");
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        let running = self.running.get_mut();
+        for child in running.unwrap_or_else(|e| e.into_inner()).values_mut() {
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+        for node in (1..=4).map(NodeId).filter(|_| std::thread::panicking()) {
+            let log = fs::read_to_string(self.log(node)).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(15)..].join("\n");
+            println!("--- node {node}\n{tail}");
+        }
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+#[derive(Default)]
+struct Load {
+    begun: AtomicU64,
+    acknowledged: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Load {
+    fn bytes(&self) -> u64 {
+        self.acknowledged.load(SeqCst) * ROWS_PER_COMMAND * ROW_BYTES
+    }
+
+    /// Sends command number `n` no earlier than `n` times `pause` after `began`.
+    async fn write(self: Arc<Self>, sessions: SessionPool, began: Instant, pause: Duration) {
+        while !self.is_over.load(SeqCst) {
+            let number = self.begun.fetch_add(1, SeqCst);
+            sleep_until(began + pause.mul_f64(number as f64)).await;
+            let row = |row| {
+                let word = format!("{:016x}", random(number, row));
+                format!("('{}')", word.repeat(ROW_BYTES as usize / word.len()))
+            };
+            let rows: Vec<_> = (0..ROWS_PER_COMMAND).map(row).collect();
+            let text = format!("INSERT INTO documents VALUES {}", rows.join(","));
+            match sessions.call(text).await {
+                Ok(response) => {
+                    assert_eq!(response, "+");
+                    self.acknowledged.fetch_add(1, SeqCst);
+                }
+                Err(error) => println!("command {number} has an unknown outcome: {error}"),
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over ten minutes and 40 GB of disk space"]
+async fn a_large_database_needs_little_memory_and_survives_kills() {
+    let size = parameter("MEGABYTES", 5_000) * 1_000_000;
+    let duration = Duration::from_secs(parameter("DURATION", 600));
+    let replace_at = size / 100 * parameter("REPLACE_AT", 50);
+    let kills_min = parameter("KILLS", 10) as usize;
+    let seed = parameter("SEED", std::process::id().into());
+
+    let mut addresses = free_addresses(4);
+    let blank_address = addresses.pop().unwrap().to_string();
+    let dir = env::temp_dir().join(format!("replicated-sqlite-long-{}", std::process::id()));
+    let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
+    let nodes = Nodes {
+        dir,
+        addresses,
+        running: Mutex::default(),
+        peaks: Mutex::default(),
+    };
+    let database = |node| cluster.data(node).with_extension("sqlite");
+    let [one, two, lost, blank] = [1, 2, 3, 4].map(NodeId);
+    tokio::join!(nodes.run(one), nodes.run(two), nodes.run(lost));
+    let operator = cluster.operator().unwrap();
+    let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
+    let created = sessions.call("CREATE TABLE documents (body TEXT)").await;
+    assert_eq!(created.unwrap(), "+");
+
+    let (load, began) = (Arc::new(Load::default()), Instant::now());
+    let pause = duration.mul_f64((ROWS_PER_COMMAND * ROW_BYTES) as f64 / size as f64);
+    let write = |_| tokio::spawn(Arc::clone(&load).write(sessions.clone(), began, pause));
+    let writers: Vec<_> = (0..WRITERS).map(write).collect();
+    let note = |event: String| {
+        let (seconds, megabytes) = (began.elapsed().as_secs(), load.bytes() / 1_000_000);
+        let peak = nodes.peaks.lock().unwrap().values().max().copied();
+        let peak = peak.unwrap_or_default() >> 10;
+        println!("{seconds:5} s {megabytes:6} MB, peak {peak:3} MiB  {event}");
+    };
+
+    let scenario = async {
+        note(format!("seed {seed}"));
+        while load.bytes() < replace_at {
+            assert!(!writers.iter().any(|writer| writer.is_finished()));
+            sleep(Duration::from_millis(100)).await;
+        }
+        note(format!("node {lost} is replaced by the blank node {blank}"));
+        nodes.kill(lost);
+        fs::remove_dir_all(cluster.data(lost)).unwrap();
+        fs::remove_file(database(lost)).unwrap();
+        let removed = until_known(TIMEOUT, |within| operator.remove(lost, within));
+        removed.await.unwrap();
+        let caught_up = nodes.start(blank, &["join", "4", &blank_address]).await;
+        note(format!("node {blank} has caught up in {caught_up:.1?}"));
+
+        let mut restarts = Vec::new();
+        loop {
+            // The last restart happens at the full size.
+            let is_last = restarts.len() + 1 >= kills_min
+                && load.bytes() >= size
+                && began.elapsed() >= duration;
+            let draw = random(seed, restarts.len() as u64);
+            sleep((duration / 30).mul_f64((draw % 1_000) as f64 / 1_000.0)).await;
+            let node = [one, two, blank][(draw / 1_000 % 3) as usize];
+            nodes.kill(node);
+            let restart = nodes.run(node).await;
+            note(format!("node {node} serves {restart:.2?} after SIGKILL"));
+            restarts.push(restart);
+            if is_last {
+                break;
+            }
+        }
+        load.is_over.store(true, SeqCst);
+        for writer in writers {
+            writer.await.unwrap();
+        }
+        note("the clients have stopped".into());
+        let report = operator.compare_checksums(TIMEOUT).await.unwrap();
+        note("the checksums are computed".into());
+        (restarts, report)
+    };
+    let sampler = async {
+        for sample in 1_u64.. {
+            nodes.sample_memory();
+            sleep(Duration::from_millis(100)).await;
+            if sample % 300 == 0 {
+                note(String::new());
+            }
+        }
+    };
+    let (mut restarts, report) = tokio::select! {
+        outcome = scenario => outcome,
+        () = sampler => unreachable!(),
+    };
+    nodes.sample_memory();
+
+    let rows = sessions.call("SELECT max(rowid) FROM documents").await;
+    let rows = rows.unwrap();
+    let rows: u64 = str::from_utf8(&rows[1..]).unwrap().trim().parse().unwrap();
+    let [acknowledged, begun] =
+        [&load.acknowledged, &load.begun].map(|count| count.load(SeqCst) * ROWS_PER_COMMAND);
+    let file_bytes = fs::metadata(database(blank)).unwrap().len();
+    let peaks = nodes.peaks.lock().unwrap().clone();
+    let last = *restarts.last().unwrap();
+    restarts.sort();
+    let (median, slowest) = (restarts[restarts.len() / 2], restarts[restarts.len() - 1]);
+    println!("database: {file_bytes} bytes, {rows} rows, {acknowledged} acknowledged");
+    for (node, peak) in &peaks {
+        println!("node {node}: peak resident memory {} MiB", peak >> 10);
+    }
+    let kills = restarts.len();
+    println!("{kills} restarts: median {median:.2?}, slowest {slowest:.2?}, last {last:.2?}");
+    println!("{report}");
+
+    assert!(report.all_agree() && report.replicas.len() == 3);
+    let is_complete = (acknowledged..=begun).contains(&rows);
+    assert!(is_complete, "rows were lost or duplicated");
+    assert!(acknowledged * ROW_BYTES >= size);
+    assert_eq!(peaks.len(), 4, "every node was sampled");
+    assert!(peaks.values().all(|peak| *peak < MEMORY_MAX_MIB << 10));
+    assert!(slowest <= RESTART_MAX, "a restart took {slowest:?}");
+}
