@@ -118,6 +118,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}{{ with $labels.group }}, group {{ . }}{{ end }}: snapshots fail ({{ $labels.outcome }})"
 
+      - alert: ConsensusStateDiverged
+        expr: consensus_state_compared_index and consensus_state_diverged == 1
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }}{{ with $labels.group }}, group {{ . }}{{ end }}: the state differs from another replica at index {{ printf "%.0f" $value }}'
+
       - alert: ConsensusCallsRefused
         expr: sum without (group) (rate(consensus_calls_refused_busy_total[5m])) > 0
         for: 10m
