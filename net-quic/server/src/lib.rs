@@ -84,6 +84,7 @@ pub fn execute<R: Registry>(command: &Command) -> anyhow::Result<u8> {
         Command::Inspect(flags) => operate::inspect(flags),
         Command::Kv(flags) => operate::kv(flags),
         Command::Members(flags) => operate::members(flags),
+        Command::Checksum(flags) => operate::checksum(flags),
         Command::Backup(flags) => operate::backup(flags),
         Command::Restore(flags) => operate::restore::<R>(flags),
         Command::Recover(flags) => operate::recover::<R>(flags),

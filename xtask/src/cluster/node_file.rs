@@ -35,6 +35,7 @@ pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[S
         workers: plan.workers(),
         idle_poll: plan.idle_poll.map(Into::into),
         apply_apart: plan.apply_apart,
+        checksum_interval: None,
         commit_delay: plan.commit_delay.map(Into::into),
         joins: Joins::Founds,
         disk: None,

@@ -6,6 +6,7 @@ mod added;
 mod backup;
 mod certificates;
 mod changed;
+mod checksum;
 mod cluster;
 mod kubernetes;
 mod large;

@@ -28,6 +28,7 @@ pub enum Command {
     Inspect(InspectFlags),
     Kv(KvFlags),
     Members(MembersFlags),
+    Checksum(ChecksumFlags),
     Backup(BackupFlags),
     Restore(RestoreFlags),
     Recover(RecoverFlags),

@@ -205,6 +205,25 @@ impl FromStr for MovedNode {
     }
 }
 
+/// Compares the states of all replicas at one log index (raft, multipaxos).
+///
+/// Each replica computes a checksum while the cluster keeps serving.
+///
+/// Exit status: 0 when all agree; 1 when a replica has diverged; 2 when a checksum is missing.
+#[derive(Args, Clone, Debug)]
+pub struct ChecksumFlags {
+    #[command(flatten)]
+    pub nodes: Nodes,
+
+    /// The group, if the nodes have several
+    #[arg(long, value_name = "N")]
+    pub group: Option<u32>,
+
+    /// How long to wait for the checksums
+    #[arg(long, value_name = "TIME", default_value = "600s", value_parser = value::span)]
+    pub timeout: std::time::Duration,
+}
+
 /// Takes a backup of a running cluster (raft, multipaxos, shards), or verifies one.
 ///
 /// It is one file with the whole state and checksums; that of a log has the clients' sessions too. It contains

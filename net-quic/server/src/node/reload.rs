@@ -3,7 +3,7 @@
 //! | what | when it is in force |
 //! |---|---|
 //! | certificate, key, authority, revoked certificates | for new connections; see [`identity_reload`](super::identity_reload) |
-//! | addresses of `[[peer]]`, `preferred_leaders`, `snapshot_bytes`, `log_memory`, `calls_open`, `commit_delay` | at once |
+//! | addresses of `[[peer]]`, `preferred_leaders`, `snapshot_bytes`, `log_memory`, `calls_open`, `commit_delay`, `checksum_interval` | at once |
 //! | `election_timeout` | a longer one at once, a shorter one after ten seconds |
 //! | `algorithm`, `node`, `disk`, `joins`, `groups`, `shards`, the nodes of `[[peer]]` | never: the node's log says so |
 //! | everything else | at the next start; the node's log names what has changed |
@@ -91,6 +91,19 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
         config.commit_delay = new.commit_delay;
         delay_commits(node, config);
         tracing::warn!("the new commit_delay is in force");
+    }
+    if new.checksum_interval != config.checksum_interval {
+        config.checksum_interval = new.checksum_interval;
+        schedule_checksums(node, config);
+        tracing::warn!("the new checksum_interval is in force");
+    }
+}
+
+/// Makes every group compare its checksums at the configured interval.
+pub(super) fn schedule_checksums<A: Runnable>(node: &Replicas<A>, config: &Config) {
+    let interval = config.checksum_interval.map_or(Duration::ZERO, Into::into);
+    for replica in node.all() {
+        replica.compare_checksums_every(interval);
     }
 }
 

@@ -5,7 +5,7 @@ use super::{
     data_folder::{advice, name_disks},
     identity_reload::{IdentityReloader, POLL_INTERVAL},
     rejoin,
-    reload::{delay_commits, limit_log_memory, reload},
+    reload::{delay_commits, limit_log_memory, reload, schedule_checksums},
     replicas::Replicas,
 };
 use crate::{
@@ -107,6 +107,7 @@ async fn serve<R: Registry, A: Runnable>(
         tokio::spawn(rejoin::promote(config.clone(), operator.clone()));
     }
     limit_log_memory(&node, &config);
+    schedule_checksums(&node, &config);
     if config.commit_delay.is_some() {
         delay_commits(&node, &config);
     }

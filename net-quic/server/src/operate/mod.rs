@@ -1,6 +1,7 @@
 //! Commands that operate a running cluster.
 
 mod backup;
+mod checksum;
 pub mod every_group;
 mod inspect;
 mod kv;
@@ -14,6 +15,7 @@ mod restore_shards;
 mod transactions;
 
 pub(crate) use backup::{backup, restore};
+pub(crate) use checksum::checksum;
 pub(crate) use inspect::inspect;
 pub(crate) use kv::kv;
 pub(crate) use layout::found;

@@ -143,6 +143,9 @@ pub struct Config {
     /// How long a call waits for those of other clients. None: it does not wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_delay: Option<Span>,
+    /// The pause between two comparisons of the replicas' checksums. None: only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum_interval: Option<Span>,
     /// Whether it founded the group or joined later.
     #[serde(default)]
     pub joins: Joins,

@@ -1,0 +1,34 @@
+//! Checksums of real node processes, on an operator's command and at intervals.
+
+use super::cluster::{Cluster, Folder, Load, PATIENCE, inspect};
+use std::time::Duration;
+use tokio::{
+    task::block_in_place,
+    time::{sleep, timeout},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_agree_under_load_on_request_and_at_intervals() {
+    let folder = Folder::new("checksum");
+    let cluster = Cluster::found(&folder, "raft");
+    let load = Load::start(cluster.client("client"));
+    load.more(20).await;
+    let command = ["checksum", "--config", "old/node-1.toml"];
+    let output = block_in_place(|| folder.ended(0, &command));
+    assert!(output.contains("all replicas agree at index"), "{output}");
+    load.end().await;
+
+    cluster.configure(&[("checksum_interval", "\"50ms\"")]);
+    cluster.hang_up();
+    let operator = cluster.client("operator");
+    let repeats = async {
+        loop {
+            let status = inspect(&operator, 1).await.unwrap_or_default();
+            if status["checksums"]["recent"][2].is_object() {
+                break;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, repeats).await.unwrap();
+}
