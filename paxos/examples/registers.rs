@@ -56,8 +56,19 @@ async fn run() -> Result<(), Box<dyn Error>> {
         cluster.keep_renewed(&node);
         return Ok(node.wait().await?);
     };
-    let mut session = cluster.client()?.session(Duration::from_secs(10)).await?;
-    match Outcome::decode(session.call(kv::encode(&operation)).await?)? {
+    let (client, timeout) = (cluster.client()?, Duration::from_secs(10));
+    let result = match operation {
+        // A read is retried at another node. A write is not, because it could execute twice.
+        Operation::Get { .. } => client.read(kv::encode(&operation), timeout).await?,
+        _ => {
+            client
+                .session(timeout)
+                .await?
+                .call(kv::encode(&operation))
+                .await?
+        }
+    };
+    match Outcome::decode(result)? {
         Outcome::Value { version, value, .. } => {
             println!("{version} {}", String::from_utf8_lossy(&value));
         }

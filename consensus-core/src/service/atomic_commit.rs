@@ -17,8 +17,8 @@ use crate::{
 use alloc::{collections::BTreeMap, format, vec::Vec};
 use bytes::Bytes;
 
-/// The response of the atomic commit services to a client that opens a session. They do not
-/// deduplicate calls: a retry with the same sequence number begins a new transaction.
+/// The response of the atomic commit and register services to a client that opens a session. They
+/// do not deduplicate calls: a retry with the same sequence number may execute a second time.
 pub const REMEMBERS_NO_CALLS: &[u8] = b"no calls are remembered";
 
 /// Limits of a node's service and its bank, and the bank's lock policy.

@@ -22,7 +22,8 @@
 //!
 //! # Retried and abandoned calls
 //!
-//! There are no sessions. A call that is retried after a late or lost response finds its own write
+//! There are no sessions, so `net-quic`'s `Session` reports an unknown outcome instead of retrying.
+//! A call that another client retries after a late or lost response finds its own write
 //! as long as that is the newest. After that, a put writes again. A compare-and-set still finds its
 //! write if only other nodes have written since, at most [`Limits::history`] times; otherwise it
 //! reports a mismatch.
@@ -144,8 +145,10 @@ impl RegisterService {
 
     fn take(&mut self, call: Call, sink: &mut Sink<'_>) {
         if call.sequence == Sequence(0) {
-            // Registers have no sessions, so there is nothing to open.
-            return sink.answers.push((call.id, Answer::Done(Bytes::new())));
+            // Registers have no sessions. Saying so keeps a client from resending a write, which
+            // could execute it twice.
+            let opened = Bytes::from_static(super::atomic_commit::REMEMBERS_NO_CALLS);
+            return sink.answers.push((call.id, Answer::Done(opened)));
         }
         let mut refuse = |why| sink.answers.push((call.id, Answer::Refused(why)));
         let (key, kind) = match kv::decode(call.body) {
