@@ -178,6 +178,9 @@ mod unsynced;
 pub mod wire;
 
 // 2. Node runtime and storage.
+#[cfg(any(feature = "wal", feature = "runtime"))]
+#[doc(hidden)]
+pub mod platform;
 #[cfg(feature = "runtime")]
 pub mod runtime;
 pub mod storage;

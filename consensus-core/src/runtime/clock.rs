@@ -5,6 +5,7 @@
 mod sleep_meter;
 
 use crate::Time;
+use crate::platform;
 use core::{ops::RangeInclusive, time::Duration};
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
@@ -35,7 +36,14 @@ enum Reading {
 
 impl Clock {
     pub(super) fn start() -> Self {
-        Self::with(suspended)
+        match platform::simulated() {
+            Some(_) => Self::with(|_| {
+                platform::simulated()
+                    .map(|it| it.suspended())
+                    .unwrap_or_default()
+            }),
+            None => Self::with(suspended),
+        }
     }
 
     fn with(suspended: fn(Reading) -> Duration) -> Self {

@@ -1,10 +1,11 @@
 //! Drops values whose destructor blocks on the disk, without blocking a task.
 
 use super::event_count::lock;
+use crate::platform::{self, spawn_blocking};
 use alloc::{boxed::Box, sync::Arc};
 use core::{pin::Pin, time::Duration};
 use std::{sync::Mutex, thread};
-use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking, time::timeout};
+use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 
 /// If no blocking thread has picked the value up by then, hung applications may be occupying all of
 /// them.
@@ -48,7 +49,9 @@ async fn close_on_a_thread(value: Box<dyn Send>) -> bool {
     if let Ok(ended) = timeout(START_TIMEOUT, &mut wait).await {
         return ended.is_ok();
     }
-    if lock(&slot).is_some() {
+    if platform::simulated().is_some() {
+        close(&slot);
+    } else if lock(&slot).is_some() {
         let (runtime, offered) = (Handle::current(), Arc::clone(&slot));
         let close_there = move || {
             let _runtime = runtime.enter();

@@ -266,6 +266,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Not tokio's clock: if a test has paused that, it does not advance while any task is
         // awake.
         let since = std::time::Instant::now();
+        if crate::platform::simulated().is_some() {
+            return false;
+        }
         while since.elapsed() < self.options.idle_poll {
             // Yield to other threads first, then to this thread's tasks, including the network's.
             std::thread::yield_now();

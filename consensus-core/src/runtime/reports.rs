@@ -159,6 +159,9 @@ impl Reports {
     /// Blocks the thread until everything up to `last` is on disk, or the disk has failed or is full.
     pub(super) fn wait_until_written(&self, last: Lsn) {
         let shared = &self.shared;
+        if let Some(process) = crate::platform::simulated() {
+            return process.flush_workers();
+        }
         shared.is_awaited.store(true, SeqCst);
         let mut awaited = lock(&shared.awaited);
         let is_stuck = || shared.has_failed.load(SeqCst) || self.is_full();

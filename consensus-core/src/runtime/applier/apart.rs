@@ -363,7 +363,7 @@ where
     let _submitted = match pool {
         Some(pool) => Some(pool.submit(job)),
         None => {
-            tokio::task::spawn_blocking(job);
+            crate::platform::spawn_blocking(job);
             None
         }
     };

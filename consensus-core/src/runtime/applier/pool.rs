@@ -3,6 +3,7 @@
 //! Waking a thread for each batch takes longer than a batch of a few commands. But a batch may also
 //! hang, so more threads are started once the batches behind it have waited for [`STALL_TIMEOUT`].
 
+use crate::platform::spawn_blocking;
 use crate::runtime::event_count::lock;
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::{
@@ -19,7 +20,7 @@ use tokio::{
         Notify,
         oneshot::{self, error::TryRecvError},
     },
-    task::{AbortHandle, JoinHandle, spawn_blocking, yield_now},
+    task::{AbortHandle, JoinHandle, yield_now},
     time::{sleep, timeout},
 };
 

@@ -57,6 +57,17 @@ use undeleted::Undeleted;
 /// The number of times that this process has opened a snapshot directory.
 static OPENED: AtomicU64 = AtomicU64::new(0);
 
+/// Distinguishes a store's incomplete files from those of an earlier store on the same directory.
+fn next_store_number() -> u64 {
+    let Some(process) = crate::platform::simulated() else {
+        return OPENED.fetch_add(1, Relaxed);
+    };
+    // The counter would depend on the other simulations in this process.
+    let mut number = [0; 8];
+    process.fill_random(&mut number);
+    u64::from_le_bytes(number)
+}
+
 /// The extensions of incomplete files.
 const WRITING: &str = "writing";
 const ARRIVING: &str = "arriving";
@@ -148,7 +159,7 @@ impl SnapshotStore {
             files,
             dir: dir.to_owned(),
             cluster,
-            number: OPENED.fetch_add(1, Relaxed),
+            number: next_store_number(),
             kept: Mutex::default(),
             undeleted: Undeleted::default(),
             retainers: Arc::default(),

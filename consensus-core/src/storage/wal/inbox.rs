@@ -1,11 +1,18 @@
 //! Command queue from the driver's thread to the writer's.
+//!
+//! All of the writer's waits are here. On a thread they block. In a simulation they yield until the
+//! next tick and check again.
 
 use super::super::Append;
-use crate::{GroupId, Lsn};
+use crate::{
+    GroupId, Lsn,
+    platform::{self, Simulated},
+};
+use core::{future::poll_fn, task::Poll};
 use std::{
     collections::BTreeMap,
     sync::{
-        Condvar, Mutex, MutexGuard, PoisonError,
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -79,6 +86,9 @@ pub(super) struct Inbox {
     reclaim: Mutex<BTreeMap<GroupId, Lsn>>,
     /// Buffers of large batches that are on disk.
     spare: Mutex<Vec<Vec<u8>>>,
+    simulated: Option<Arc<dyn Simulated>>,
+    /// The simulation's only thread is waiting for the writer, so virtual time cannot advance.
+    is_urgent: AtomicBool,
 }
 
 /// So many buffers of at most so many bytes are kept.
@@ -91,6 +101,30 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Inbox {
+    pub(super) fn new() -> Self {
+        Self {
+            simulated: platform::simulated(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn simulated(&self) -> Option<&dyn Simulated> {
+        self.simulated.as_deref()
+    }
+
+    pub(super) fn set_urgent(&self, is_urgent: bool) {
+        self.is_urgent.store(is_urgent, Ordering::Relaxed);
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.is_urgent.load(Ordering::Relaxed)
+    }
+
+    /// The writer's clock.
+    pub(super) fn now(&self) -> Instant {
+        self.simulated().map_or_else(Instant::now, Simulated::now)
+    }
+
     /// Hands a command over. Wakes the writer only when it sleeps and has reason to look.
     pub(super) fn push(&self, command: Command, forced: bool, bytes: usize) {
         let mut inner = locked(&self.inner);
@@ -103,7 +137,7 @@ impl Inbox {
         let wake = inner.asleep && (first || (forced && !inner.forced));
         inner.forced |= forced;
         if first && !forced {
-            inner.since = Some(Instant::now());
+            inner.since = Some(self.now());
         }
         drop(inner);
         if wake {
@@ -128,62 +162,85 @@ impl Inbox {
 
     /// Waits for forced commands, or for commands that have been here for `lazily`; or for `timer`;
     /// or for a call; or for the end. `commands` is empty and gets them.
-    pub(super) fn wait(
+    pub(super) async fn wait(
         &self,
         commands: &mut Vec<Command>,
         lazily: Duration,
         timer: Option<Instant>,
     ) -> Wake {
-        let mut inner = locked(&self.inner);
-        loop {
+        self.wait_for(|inner| {
             if core::mem::take(&mut inner.called) {
-                return Wake::Called;
+                return Ok(Wake::Called);
             }
             if inner.commands.is_empty() {
                 if inner.stopping {
-                    return Wake::Stop;
+                    return Ok(Wake::Stop);
                 }
-            } else if inner.forced || inner.stopping {
-                drain(&mut inner, commands);
-                return Wake::Work;
+            } else if inner.forced || inner.stopping || self.is_urgent() {
+                drain(inner, commands);
+                return Ok(Wake::Work);
             }
-            let due = inner.since.map(|since| since + lazily);
-            let next = [due, timer].into_iter().flatten().min();
-            inner.asleep = true;
-            inner = match next {
-                None => self
-                    .wake
-                    .wait(inner)
-                    .unwrap_or_else(PoisonError::into_inner),
-                Some(next) => {
-                    let now = Instant::now();
-                    if next <= now {
-                        inner.asleep = false;
-                        if due.is_some_and(|due| due <= now) {
-                            drain(&mut inner, commands);
-                            return Wake::Work;
-                        }
-                        return Wake::Timer;
-                    }
-                    let waited = self.wake.wait_timeout(inner, next - now);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-            };
-            inner.asleep = false;
-        }
+            let (due, now) = (inner.since.map(|since| since + lazily), self.now());
+            if due.is_some_and(|due| due <= now) {
+                drain(inner, commands);
+                return Ok(Wake::Work);
+            }
+            match [due, timer].into_iter().flatten().min() {
+                Some(next) if next <= now => Ok(Wake::Timer),
+                next => Err(next.map(|next| next - now)),
+            }
+        })
+        .await
     }
 
     /// Waits for `pause`, or until the log is being closed.
-    pub(super) fn pause(&self, pause: Duration) {
-        let until = Instant::now() + pause;
-        let mut inner = locked(&self.inner);
-        while !inner.stopping {
-            let Some(left) = until.checked_duration_since(Instant::now()) else {
-                return;
-            };
-            let waited = self.wake.wait_timeout(inner, left);
-            inner = waited.unwrap_or_else(PoisonError::into_inner).0;
+    pub(super) async fn pause(&self, pause: Duration) {
+        let until = self.now() + pause;
+        self.wait_for(|inner| match until.saturating_duration_since(self.now()) {
+            left if left.is_zero() || inner.stopping => Ok(()),
+            left => Err(Some(left)),
+        })
+        .await;
+    }
+
+    /// Waits for as long as a simulated sync takes. A real sync takes its time by itself.
+    pub(super) async fn sync_latency(&self) {
+        if let Some(process) = self.simulated() {
+            let until = self.now() + process.sync_latency();
+            let is_over = || self.is_urgent() || until <= self.now();
+            self.wait_for(|_| is_over().then_some(()).ok_or(None)).await;
         }
+    }
+
+    /// Waits until `check` returns `Ok`. Its `Err` is the time after which it must be called again
+    /// even without a notification.
+    async fn wait_for<T>(
+        &self,
+        mut check: impl FnMut(&mut Inner) -> Result<T, Option<Duration>>,
+    ) -> T {
+        poll_fn(|_| {
+            let mut inner = locked(&self.inner);
+            loop {
+                let timeout = match check(&mut inner) {
+                    Ok(value) => return Poll::Ready(value),
+                    Err(_) if self.simulated.is_some() => return Poll::Pending,
+                    Err(timeout) => timeout,
+                };
+                inner.asleep = true;
+                inner = match timeout {
+                    None => self
+                        .wake
+                        .wait(inner)
+                        .unwrap_or_else(PoisonError::into_inner),
+                    Some(timeout) => {
+                        let waited = self.wake.wait_timeout(inner, timeout);
+                        waited.unwrap_or_else(PoisonError::into_inner).0
+                    }
+                };
+                inner.asleep = false;
+            }
+        })
+        .await
     }
 
     pub(super) fn backlog(&self) -> usize {

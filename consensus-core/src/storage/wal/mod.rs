@@ -96,6 +96,7 @@
 //! can be written, and everything is tried again until there is room.
 
 mod error;
+mod executor;
 mod file_system;
 mod inbox;
 mod index;
@@ -122,14 +123,14 @@ pub use read::{read_damaged_group, read_group, read_short_groups, read_unwritten
 pub use recover::TornTail;
 
 use super::{Append, Completion, Disk, GroupRecords, RecordReader, files::Files};
-use crate::{ClusterId, GroupId, Lsn, NodeId};
+use crate::{ClusterId, GroupId, Lsn, NodeId, platform};
+use executor::Executor;
 use inbox::{Command, Inbox};
 use index::Reader;
 use kept::Wanted;
 use layout::{FILE_MAX, GroupBuffer};
 use std::{
-    boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, thread::JoinHandle,
-    time::Duration, vec::Vec,
+    boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration, vec::Vec,
 };
 
 /// The node that a log belongs to.
@@ -178,7 +179,7 @@ impl Default for Options {
 /// An open log. Dropping it writes and syncs what is pending and seals the log.
 pub struct Wal {
     inbox: Arc<Inbox>,
-    thread: Option<JoinHandle<()>>,
+    writer: Option<Executor>,
     last: BTreeMap<GroupId, Lsn>,
     released: BTreeMap<GroupId, Lsn>,
     reader: Arc<Reader>,
@@ -202,7 +203,7 @@ impl Wal {
         options: Options,
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
-        Self::open_on(Arc::new(RealFileSystem), dir, expected, options, completion)
+        Self::open_on(platform::files(), dir, expected, options, completion)
     }
 
     /// As [`Wal::open`], on any file system.
@@ -274,14 +275,14 @@ impl Wal {
 
     fn new(
         inbox: Arc<Inbox>,
-        thread: JoinHandle<()>,
+        writer: Executor,
         lock: Box<dyn Send>,
         last: BTreeMap<GroupId, Lsn>,
         reader: Arc<Reader>,
     ) -> Self {
         Self {
             inbox,
-            thread: Some(thread),
+            writer: Some(writer),
             last,
             released: BTreeMap::new(),
             reader,
@@ -376,9 +377,8 @@ impl Disk for Wal {
 impl Drop for Wal {
     fn drop(&mut self) {
         self.inbox.stop();
-        if let Some(thread) = self.thread.take() {
-            // A panic on that thread has been printed there.
-            let _ = thread.join();
+        if let Some(writer) = self.writer.take() {
+            writer.join();
         }
     }
 }

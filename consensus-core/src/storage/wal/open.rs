@@ -3,7 +3,8 @@
 use super::{
     Identity, Options, Wal,
     error::{FormatError, OpenError, io_error},
-    file_system::{FileSystem, LogFile, RealFileSystem, used, write_all},
+    executor::Executor,
+    file_system::{FileSystem, LogFile, used, write_all},
     inbox::Inbox,
     index::Reader,
     kept::Wanted,
@@ -16,7 +17,7 @@ use super::{
     writer::{State, Writer},
 };
 use crate::{
-    Boot, DiskId, GroupId, Lsn,
+    Boot, DiskId, GroupId, Lsn, platform,
     storage::{Completion, DiskFailure, Recovered, files::Files},
 };
 use std::{
@@ -28,7 +29,6 @@ use std::{
     path::{Path, PathBuf},
     string::String,
     sync::Arc,
-    thread,
     vec::Vec,
 };
 
@@ -83,14 +83,23 @@ pub struct Report {
 /// # Errors
 /// When the folder is not empty, or the system refuses. `lost+found` of a new disk does not count.
 pub fn format(dir: &Path, identity: Identity) -> Result<DiskId, FormatError> {
-    let bytes = random_bytes().map_err(|source| FormatError::Io {
+    let disk = draw_disk_id().map_err(|source| FormatError::Io {
         operation: "draw an identity",
         file: dir.to_owned(),
         source,
     })?;
-    let disk = DiskId(u128::from_le_bytes(bytes));
-    format_on(&RealFileSystem, dir, identity, disk)?;
+
+    format_on(&*platform::files(), dir, identity, disk)?;
     Ok(disk)
+}
+
+fn draw_disk_id() -> io::Result<DiskId> {
+    let mut bytes = [0; 16];
+    match platform::simulated() {
+        Some(process) => process.fill_random(&mut bytes),
+        None => bytes = random_bytes()?,
+    }
+    Ok(DiskId(u128::from_le_bytes(bytes)))
 }
 
 #[cfg(target_os = "linux")]
@@ -208,7 +217,7 @@ pub(super) fn open(
     let boot = prepare(&mut folder, &log)?;
     let writer = begin(&mut folder, &mut log, boot)?;
     let durable = log.ledger.lasts().clone();
-    let inbox = Arc::new(Inbox::default());
+    let inbox = Arc::new(Inbox::new());
     let disk = stored.disk;
     let (segment, newest) = writer;
     let mut ledger = log.ledger;
@@ -231,12 +240,9 @@ pub(super) fn open(
         chain: newest.map_or(0, |newest| newest.chain),
         state: State::default(),
     };
-    let thread = thread::Builder::new()
-        .name("wal".to_owned())
-        .spawn(move || writer.run())
-        .map_err(io_error("start the writer of", dir))?;
+    let writer = Executor::start(writer).map_err(io_error("start the writer of", dir))?;
     Ok(Opened {
-        wal: Wal::new(inbox, thread, lock, durable.clone(), reader),
+        wal: Wal::new(inbox, writer, lock, durable.clone(), reader),
         boot,
         disk,
         records: log.records.by_group.into_values().flatten().collect(),

@@ -1,4 +1,4 @@
-//! The writer thread: the only one that writes to the log.
+//! The writer: the only code that writes to an open log.
 
 use super::{
     Options,
@@ -48,6 +48,14 @@ pub(super) struct Writer {
     pub(super) state: State,
 }
 
+/// A group that has been written and not yet synced.
+struct UnsyncedGroup {
+    /// The offset after it in the segment.
+    end: u64,
+    /// Its checksum, which the next group continues.
+    chain: u32,
+}
+
 /// What a writer starts without.
 #[derive(Default)]
 pub(super) struct State {
@@ -90,14 +98,14 @@ impl State {
 }
 
 impl Writer {
-    pub(super) fn run(mut self) {
-        if let Err(failure) = self.serve() {
+    pub(super) async fn run(mut self) {
+        if let Err(failure) = self.serve().await {
             self.inbox.close();
             self.completion.failed(failure);
         }
     }
 
-    fn serve(&mut self) -> Result<(), DiskFailure> {
+    async fn serve(&mut self) -> Result<(), DiskFailure> {
         if !self.folder.reserve {
             self.note_full();
         }
@@ -112,7 +120,7 @@ impl Writer {
             let seal = self.state.unsealed.map(|at| at + self.options.seal_after);
             // Of releases that came before a crash, or all at once.
             let deletable = self.ledger.deletable();
-            let delete = deletable.map(|_| Instant::now() + self.options.seal_after);
+            let delete = deletable.map(|_| self.inbox.now() + self.options.seal_after);
             let timers = [
                 seal,
                 self.state.retry_at,
@@ -122,10 +130,10 @@ impl Writer {
             ];
             let timer = timers.into_iter().flatten().min();
             let lazily = self.options.lazy_within;
-            let wake = self.inbox.wait(&mut self.state.taken, lazily, timer);
+            let wake = self.inbox.wait(&mut self.state.taken, lazily, timer).await;
             self.state.waiting.extend(self.state.taken.drain(..));
             match wake {
-                Wake::Work => self.work()?,
+                Wake::Work => self.work().await?,
                 Wake::Timer => self.timer(seal)?,
                 Wake::Called => {}
                 Wake::Stop => return self.close(),
@@ -134,11 +142,11 @@ impl Writer {
     }
 
     /// Writes everything that waits, group by group.
-    fn work(&mut self) -> Result<(), DiskFailure> {
+    async fn work(&mut self) -> Result<(), DiskFailure> {
         while !self.state.waiting.is_empty() {
             self.gather();
             let room = self.collect();
-            if !self.store(room)? {
+            if !self.store(room).await? {
                 return Ok(());
             }
             // While records come during every sync, this loop does not end.
@@ -156,9 +164,9 @@ impl Writer {
         if self.state.acknowledged.len() < 2 {
             return;
         }
-        let since = Instant::now();
+        let since = self.inbox.now();
         let mut idle = 0;
-        while idle < GATHER_YIELDS && since.elapsed() < GATHER_MAX {
+        while idle < GATHER_YIELDS && self.inbox.now() - since < GATHER_MAX {
             thread::yield_now();
             self.inbox.take(&mut self.state.taken);
             idle = if self.state.taken.is_empty() {
@@ -210,7 +218,7 @@ impl Writer {
 
     /// Writes and syncs the group in the buffer, however long the disk stays full. False when it
     /// was given up because the log is being closed on a full disk.
-    fn store(&mut self, length: u64) -> Result<bool, DiskFailure> {
+    async fn store(&mut self, length: u64) -> Result<bool, DiskFailure> {
         let mut pause = RETRY_FIRST;
         loop {
             // Under load, or on a full disk, the writer does not return to its timers.
@@ -220,7 +228,11 @@ impl Writer {
                 .and_then(|()| self.place(length))
                 .and_then(|()| self.write());
             match tried {
-                Ok(()) => break,
+                Ok(group) => {
+                    self.inbox.sync_latency().await;
+                    self.sync(group)?;
+                    break;
+                }
                 Err(Trouble::Broken(failure)) => return Err(failure),
                 Err(Trouble::Full) => self.note_full(),
             }
@@ -238,7 +250,7 @@ impl Writer {
                 self.state.waiting.clear();
                 return Ok(false);
             }
-            self.inbox.pause(pause);
+            self.inbox.pause(pause).await;
             pause = (2 * pause).min(RETRY_LAST);
             if !self.folder.undeleted.is_empty() {
                 self.remove(&[]);
@@ -249,7 +261,7 @@ impl Writer {
     }
 
     fn check_directory_if_due(&mut self) -> Result<(), DiskFailure> {
-        let now = Instant::now();
+        let now = self.inbox.now();
         if self.state.check_directory_at.is_some_and(|at| now < at) {
             return Ok(());
         }
@@ -299,7 +311,8 @@ impl Writer {
         self.roll(length)
     }
 
-    fn write(&mut self) -> Result<(), Trouble> {
+    /// Writes the group in the buffer. It counts only after [`sync`](Self::sync).
+    fn write(&mut self) -> Result<UnsyncedGroup, Trouble> {
         let segment = &mut self.segment;
         let group =
             self.state
@@ -333,10 +346,23 @@ impl Writer {
             }
             return Err(trouble);
         }
-        segment.file.sync().map_err(broken("fdatasync", path))?;
+        Ok(UnsyncedGroup {
+            end,
+            chain: group.chain,
+        })
+    }
+
+    fn sync(&mut self, group: UnsyncedGroup) -> Result<(), DiskFailure> {
+        let segment = &mut self.segment;
+        settled(
+            segment
+                .file
+                .sync()
+                .map_err(broken("fdatasync", &segment.path)),
+        )?;
         self.inbox.synced();
-        self.ledger.wrote(segment.seed, segment.end..end);
-        segment.end = end;
+        self.ledger.wrote(segment.seed, segment.end..group.end);
+        segment.end = group.end;
         self.sequence += 1;
         self.chain = group.chain;
         Ok(())
@@ -350,7 +376,7 @@ impl Writer {
             self.ledger.append(*group, *first, *last);
             state.acknowledged.push((*group, *last));
         }
-        state.unsealed = Some(Instant::now());
+        state.unsealed = Some(self.inbox.now());
         self.inbox.written(state.bytes);
         for buffer in state.group.spent() {
             self.inbox.give_back(buffer);
@@ -381,7 +407,10 @@ impl Writer {
                 break;
             }
         }
-        let again = self.state.delete_at.is_some_and(|at| at <= Instant::now());
+        let again = self
+            .state
+            .delete_at
+            .is_some_and(|at| at <= self.inbox.now());
         if numbers.is_empty() && !again {
             return Ok(());
         }
@@ -390,7 +419,7 @@ impl Writer {
         if self.state.full {
             // Only then is the room needed at once; otherwise this sync would only delay the next group.
             settled(self.folder.sync_names())?;
-            self.state.retry_at = Some(Instant::now());
+            self.state.retry_at = Some(self.inbox.now());
         }
         Ok(())
     }
@@ -402,7 +431,7 @@ impl Writer {
         {
             self.completion.undeleted(&first.file, &first.reason);
         }
-        self.state.delete_at = undeleted.map(|_| Instant::now() + RETRY_LAST);
+        self.state.delete_at = undeleted.map(|_| self.inbox.now() + RETRY_LAST);
     }
 
     fn report_length(&mut self) {
@@ -464,7 +493,7 @@ impl Writer {
 
     fn timer(&mut self, seal: Option<Instant>) -> Result<(), DiskFailure> {
         self.retry()?;
-        if seal.is_some_and(|at| at <= Instant::now()) {
+        if seal.is_some_and(|at| at <= self.inbox.now()) {
             self.seal()?;
         }
         self.delete()
@@ -476,8 +505,13 @@ impl Writer {
         self.state.group.start(&self.state.acknowledged);
         let length = self.state.group.length();
         // A full disk goes without: the next group seals as well.
-        if settled(self.place(length).and_then(|()| self.write()))? {
-            self.state.acknowledged.clear();
+        match self.place(length).and_then(|()| self.write()) {
+            Ok(group) => {
+                self.sync(group)?;
+                self.state.acknowledged.clear();
+            }
+            Err(Trouble::Full) => {}
+            Err(Trouble::Broken(failure)) => return Err(failure),
         }
         Ok(())
     }
@@ -486,7 +520,7 @@ impl Writer {
         if !self.state.full {
             self.state.full = true;
             self.state.retry_after = RETRY_FIRST;
-            self.state.retry_at = Some(Instant::now() + RETRY_FIRST);
+            self.state.retry_at = Some(self.inbox.now() + RETRY_FIRST);
             self.report_length();
             self.completion.full(true);
         }
@@ -495,7 +529,7 @@ impl Writer {
     /// Looks whether a full disk has room again, if it is time.
     fn retry(&mut self) -> Result<(), DiskFailure> {
         match self.state.retry_at {
-            Some(at) if at <= Instant::now() => self.replenish(),
+            Some(at) if at <= self.inbox.now() => self.replenish(),
             _ => Ok(()),
         }
     }
@@ -509,7 +543,7 @@ impl Writer {
             return Ok(());
         }
         self.state.retry_after = (2 * self.state.retry_after).min(RETRY_LAST);
-        self.state.retry_at = Some(Instant::now() + self.state.retry_after);
+        self.state.retry_at = Some(self.inbox.now() + self.state.retry_after);
         Ok(())
     }
 
