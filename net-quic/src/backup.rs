@@ -33,7 +33,6 @@ use consensus_core::{
     ClientId, Index, NodeId, Sequence,
     service::{Answer, Refusal},
 };
-use rand::{TryRng, rngs::SysRng};
 use source::Download;
 use std::{
     collections::BTreeSet,
@@ -243,11 +242,9 @@ impl Client {
     /// Returns an index that covers every write acknowledged so far. Commits a new entry by opening
     /// a session, then reads the leader's applied index.
     async fn acknowledged(&self, within: Duration) -> Result<Index, BackupError> {
-        let mut id = [0; 16];
-        let drawn = SysRng.try_fill_bytes(&mut id);
-        drawn.map_err(|error| BackupError::Io {
+        let id = crate::random::bytes().map_err(|source| BackupError::Io {
             file: PathBuf::new(),
-            source: io::Error::other(error),
+            source,
         })?;
         let client = ClientId(u128::from_le_bytes(id));
         let until = Instant::now() + within;

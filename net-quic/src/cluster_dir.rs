@@ -177,7 +177,11 @@ impl ClusterDir {
 
     /// Makes all certificates and disks.
     fn fill(&self) -> Result<(), ClusterDirError> {
-        let cluster = ClusterId(rand::random());
+        let id = crate::random::bytes().map_err(|source| ClusterDirError::Io {
+            dir: self.dir.clone(),
+            source,
+        })?;
+        let cluster = ClusterId(u128::from_le_bytes(id));
         let authority = ClusterCa::generate(cluster)?;
         authority.save(&self.dir)?;
         let nodes = self.addresses.keys().copied().map(Role::Node);

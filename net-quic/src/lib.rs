@@ -49,7 +49,10 @@ pub mod node;
 mod pki;
 #[cfg(feature = "processes")]
 pub mod processes;
+mod random;
 pub mod recovery;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 pub mod site;
 #[cfg(feature = "processes")]
 pub mod testing;

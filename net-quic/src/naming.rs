@@ -17,7 +17,8 @@ pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
 /// A name beside `path` for what is not complete yet. No other thread or process has the same one; containers that share
 /// a folder may share their numbers too.
 pub(crate) fn unfinished(path: &Path) -> PathBuf {
-    beside(path, &format!(".new-{:016x}", rand::random::<u64>()))
+    let suffix: u64 = rand::RngExt::random(&mut crate::random::generator());
+    beside(path, &format!(".new-{suffix:016x}"))
 }
 
 /// Renames `from`, which lies beside `to`. The new name is durable when this returns.

@@ -266,12 +266,12 @@ impl Connector {
     async fn reach(&self, address: SocketAddr, name: &str) -> Result<quinn::Connection, String> {
         let until = deadline::within(self.limits.handshake_deadline);
         let (mut pause, longest) = self.limits.backoff.clone().into_inner();
-        let mut chance = quic::chance();
+        let mut jitter = crate::random::generator();
         loop {
             let connected = timeout_at(until, self.quic_handshake(address, name)).await;
             match connected.map_err(|_| "no connection in time")?? {
                 Err(error) if is_connection_refused(&error) && Instant::now() + pause < until => {
-                    sleep(pause.mul_f64(chance.random_range(0.5..1.0))).await;
+                    sleep(pause.mul_f64(jitter.random_range(0.5..1.0))).await;
                     pause = (pause * 2).min(longest);
                 }
                 connected => return connected.map_err(|error| error.to_string()),

@@ -2,14 +2,14 @@
 
 use crate::client::Client;
 use crate::error::CallError;
+use crate::random;
 use crate::transport::deadline;
-use crate::transport::quic::chance;
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Sequence,
     service::{Answer, Refusal, atomic_commit::REMEMBERS_NO_CALLS},
 };
-use rand::{RngExt as _, TryRng, rngs::SysRng};
+use rand::RngExt as _;
 use std::{io, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -161,9 +161,7 @@ impl Client {
     /// # Errors
     /// [`SessionError`].
     pub async fn session_with(&self, options: SessionOptions) -> Result<Session, SessionError> {
-        let mut id = [0; 16];
-        SysRng.try_fill_bytes(&mut id).map_err(io::Error::other)?;
-        let id = ClientId(u128::from_le_bytes(id));
+        let id = ClientId(u128::from_le_bytes(random::bytes()?));
         let mut session = Session::unopened(self, id, options);
         let until = deadline::within(options.timeout);
         let mut is_unknown = false;
@@ -320,7 +318,7 @@ impl Session {
             let mut pause = PAUSE;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut grow = || {
-                let grown = next.mul_f64(chance().random_range(0.5..1.0));
+                let grown = next.mul_f64(random::generator().random_range(0.5..1.0));
                 next = (next * 2).min(PAUSE_MAX);
                 grown
             };

@@ -8,6 +8,7 @@ use crate::{
     pki::{identity, pem_file, revocation},
     transport::snapshots::blocking,
 };
+use consensus_core::platform;
 use consensus_core::{NodeId, runtime::Runnable, sorted::SortedMap};
 use futures_util::future::BoxFuture;
 use rustls::pki_types::CertificateRevocationListDer;
@@ -70,7 +71,7 @@ pub(super) async fn watch<T>(
     let mut told = String::new();
     loop {
         let not_after = *ends.borrow_and_update();
-        let left = not_after.duration_since(SystemTime::now());
+        let left = not_after.duration_since(platform::wall_clock());
         let wait = left.unwrap_or_default() / 3;
         select! {
             () = sleep(wait.clamp(PAUSE.0, PAUSE.1)) => {}
@@ -144,7 +145,7 @@ fn with_lists(
 fn ends_within(certificate: &Path, time: Duration) -> Result<bool, NetError> {
     let chain = identity::certificates(certificate)?;
     let name = chain.first().map(Name::of).transpose()?;
-    let soon = SystemTime::now() + time;
+    let soon = platform::wall_clock() + time;
     Ok(name.is_some_and(|name| name.not_after < soon))
 }
 

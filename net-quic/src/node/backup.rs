@@ -16,8 +16,9 @@ use consensus_core::{
 use std::{
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
+use tokio::time::Instant;
 use tokio::time::sleep;
 
 /// A snapshot that was not read for this long is released: its client has given up.

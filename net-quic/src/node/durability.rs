@@ -1,13 +1,14 @@
 //! Durability: what of a node survives a crash.
 
 use super::{StartError, draw};
+use consensus_core::platform;
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
     log::Eviction,
     runtime::{SharedDisk, SharedReports},
     storage::{
         GroupRecords, MemoryDisk,
-        wal::{self, FileSystem, RealFileSystem, Wal},
+        wal::{self, FileSystem, Wal},
     },
 };
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::SystemTime};
@@ -44,7 +45,7 @@ impl Durability {
         let Self::Fsync { dir, .. } = self else {
             return wanted;
         };
-        let capacity = RealFileSystem.capacity(dir).ok().flatten();
+        let capacity = platform::files().capacity(dir).ok().flatten();
         let share = capacity.map(|bytes| usize::try_from(bytes / 32).unwrap_or(usize::MAX));
         share.map_or(wanted, |share| wanted.min(share))
     }
@@ -80,7 +81,9 @@ pub(super) async fn open(
     let Durability::Fsync { dir, options } = durability else {
         // Later than that of every earlier start, as far as the wall clock goes: there is nothing
         // else to distinguish two of them.
-        let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let since = platform::wall_clock()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         return Ok(Opened {
             disk: SharedDisk::new(MemoryDisk::new(reports.completion()), reports),
             boot: Boot(since.as_secs() as u32),
@@ -115,6 +118,6 @@ pub(super) async fn waiting<T: Send + 'static>(
 ) -> Result<T, StartError> {
     // Tokio need not be compiled for each kind of work.
     let work: Box<dyn FnOnce() -> Result<T, StartError> + Send> = Box::new(work);
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = platform::spawn_blocking(work).await;
     done.map_err(io::Error::other)?
 }

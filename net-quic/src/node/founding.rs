@@ -7,6 +7,7 @@ use super::{
     host::{DiskOf, DisksMet},
 };
 use crate::Endpoint;
+use consensus_core::platform;
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, Members, NodeId,
     runtime::Runnable,
@@ -16,11 +17,16 @@ use consensus_core::{
         wal::{FileSystem, OpenError, RealFileSystem},
     },
 };
+use std::time::Duration;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
 };
+use tokio::time::timeout;
+
+/// How often a failed write of the peers' disk IDs is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a start says about the group.
 #[derive(Clone, Debug)]
@@ -38,6 +44,8 @@ pub(super) struct Kept {
     contradiction: Option<StartError>,
     /// Of a host, which has groups with several founders: it keeps the disks of all nodes that it meets.
     is_host: bool,
+    /// The last attempt to save newly learned disk IDs failed.
+    has_failed_write: bool,
     /// Takes in the disks that are met, too, and which nodes are connected.
     met: Option<(Arc<DisksMet>, DiskOf)>,
 }
@@ -85,6 +93,7 @@ impl Kept {
                 founding,
                 contradiction,
                 is_host: false,
+                has_failed_write: false,
                 met: None,
             }),
         }
@@ -102,6 +111,7 @@ impl Kept {
             founding,
             contradiction: None,
             is_host: true,
+            has_failed_write: false,
             met: None,
         })
     }
@@ -227,11 +237,17 @@ impl Kept {
         let (mut met, name) = (endpoint.disks_met(), endpoint.founded_later());
         let (keeping, bootstrap) = (endpoint.keeping_disks(), Arc::clone(endpoint.bootstrap()));
         endpoint.spawn(async move {
-            while met.changed().await.is_ok() {
+            loop {
+                match timeout(RETRY_INTERVAL, met.changed()).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_)) => return,
+                    Err(_) if self.has_unsaved_disks() => {}
+                    Err(_) => continue,
+                }
                 let keeping = Arc::clone(&keeping);
                 let disks = met.borrow_and_update().clone();
                 // Waits for the disk.
-                let kept = tokio::task::spawn_blocking(move || {
+                let kept = platform::spawn_blocking(move || {
                     // Not after the end, which may have come while all threads were busy.
                     if let Ok(_permit) = keeping.try_acquire() {
                         self.learn(disks);
@@ -255,6 +271,10 @@ impl Kept {
         self.guard(endpoint);
     }
 
+    fn has_unsaved_disks(&self) -> bool {
+        self.has_failed_write || self.met.as_ref().is_some_and(|(met, _)| met.has_unsaved())
+    }
+
     fn learn(&mut self, disks: BTreeMap<NodeId, DiskId>) {
         if let Some((met, connected)) = &self.met {
             met.learn(&disks, connected);
@@ -274,11 +294,13 @@ impl Kept {
                 }
             }
         }
-        if let Err(error) = self.write(founding) {
+        let written = self.write(founding);
+        if let (Err(error), false) = (&written, self.has_failed_write) {
             tracing::warn!(
-                "the founders' disks are not kept, so a blank one could be taken for theirs: {error}"
+                "cannot save the peers' disk IDs, and will retry; until then a blank disk could be accepted after a restart: {error}"
             );
         }
+        self.has_failed_write = written.is_err();
     }
 }
 

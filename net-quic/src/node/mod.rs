@@ -86,7 +86,6 @@ use consensus_core::{
 use founding::{Found, Said};
 use futures_util::future::BoxFuture;
 use opening::Start;
-use rand::{TryRng, rngs::SysRng};
 use std::{
     collections::BTreeMap,
     fmt, io,
@@ -224,7 +223,7 @@ async fn start_limited<A: Runnable>(
 }
 
 fn draw() -> Result<u64, io::Error> {
-    SysRng.try_next_u64().map_err(io::Error::other)
+    crate::random::bytes().map(u64::from_le_bytes)
 }
 
 impl<A: Runnable> RunningNode<A> {

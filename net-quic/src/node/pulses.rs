@@ -9,8 +9,9 @@ use consensus_core::{GroupId, NodeId, codec, runtime::Transport, sorted::SortedM
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
+use tokio::time::Instant;
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval},

@@ -2,10 +2,11 @@
 
 use super::{Durability, Joins};
 use crate::{Identity, Limits, LinkControl};
+use consensus_core::platform;
 use consensus_core::{
     ClusterId, NodeId,
     runtime::{self, Runnable},
-    storage::wal::{FileSystem, RealFileSystem},
+    storage::wal::FileSystem,
 };
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 
@@ -65,7 +66,7 @@ impl<A: Runnable> Settings<A> {
             contacts: BTreeMap::new(),
             listen: None,
             durability: Durability::Memory,
-            files: Arc::new(RealFileSystem),
+            files: platform::files(),
             protocol: A::Options::default(),
             runtime: runtime::Options::default(),
             limits: Limits::default(),

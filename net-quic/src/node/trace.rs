@@ -7,7 +7,7 @@ use consensus_core::{
     runtime::Watch,
     service::{Answer, Refusal},
 };
-use std::time::Instant;
+use tokio::time::Instant;
 use tracing::{Span, field::Empty};
 
 /// A client's call, from its arrival at this node to its answer.

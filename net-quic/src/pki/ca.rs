@@ -4,6 +4,7 @@ use crate::error::{NameError, NetError};
 use crate::pki::identity::{self, Identity, Name, Role, dns, uri};
 use crate::pki::{pem_file, verify};
 use consensus_core::ClusterId;
+use consensus_core::platform;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -53,8 +54,8 @@ impl ClusterCa {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn generate(cluster: ClusterId) -> Result<Self, NetError> {
-        let key = KeyPair::generate_for(&PKCS_ED25519)?;
-        let now = SystemTime::now();
+        let key = generate_key()?;
+        let now = platform::wall_clock();
         let mut params = authority(cluster, &key);
         validity(&mut params, now - CLOCK_ALLOWANCE, now + 40 * VALIDITY);
         params.serial_number = Some(serial()?);
@@ -71,7 +72,7 @@ impl ClusterCa {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn issue(&self, role: Role) -> Result<Identity, NetError> {
-        let now = SystemTime::now();
+        let now = platform::wall_clock();
         self.issue_between(role, now - CLOCK_ALLOWANCE, now + VALIDITY)
     }
 
@@ -85,7 +86,7 @@ impl ClusterCa {
         not_before: SystemTime,
         not_after: SystemTime,
     ) -> Result<Identity, NetError> {
-        let key = KeyPair::generate_for(&PKCS_ED25519)?;
+        let key = generate_key()?;
         let certificate = self.sign(role, &key, (not_before, not_after))?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
         Identity::new(vec![certificate], key, vec![self.certificate.clone()])
@@ -134,7 +135,7 @@ impl ClusterCa {
             file: key.to_owned(),
             what: "private key of a kind that this authority signs (PKCS#8)",
         })?;
-        let now = SystemTime::now();
+        let now = platform::wall_clock();
         let valid_since = not_before_of(old)?;
         // Renewal preserves `not_before`, so only the directory's mtime shows when the certificate
         // was last renewed.
@@ -222,7 +223,7 @@ impl ClusterCa {
         taken_back: &[&CertificateDer<'_>],
         earlier: &[CertificateRevocationListDer<'_>],
     ) -> Result<CertificateRevocationListDer<'static>, NetError> {
-        let now = SystemTime::now();
+        let now = platform::wall_clock();
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         let since = |moment: SystemTime| moment.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut revoked_at_by_serial = BTreeMap::new();
@@ -414,7 +415,7 @@ fn archive_replaced(old: &CertificateDer<'static>, file: &Path) -> Result<(), Ne
     all.retain(|one| one != old);
     all.push(old.clone());
     // A node with a slow clock accepts an expired certificate for a little longer.
-    let now = SystemTime::now() - CLOCK_ALLOWANCE;
+    let now = platform::wall_clock() - CLOCK_ALLOWANCE;
     let is_valid = |one: &&CertificateDer<'_>| Name::of(one).is_ok_and(|name| name.not_after > now);
     let valid = all.iter().filter(is_valid);
     let text: String = valid.map(|one| identity::pem("CERTIFICATE", one)).collect();
@@ -455,11 +456,20 @@ fn common_name(text: &str) -> DistinguishedName {
     name
 }
 
+fn generate_key() -> Result<KeyPair, NetError> {
+    #[cfg(feature = "simulation")]
+    if let Some(key) = crate::simulation::handshake::seeded_key() {
+        return Ok(KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519)?);
+    }
+    Ok(KeyPair::generate_for(&PKCS_ED25519)?)
+}
+
 fn serial() -> Result<SerialNumber, NetError> {
-    use ring::rand::{SecureRandom, SystemRandom};
-    let mut bytes = [0; 16];
-    let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| NetError::Tls("the system has no randomness to give".into()))?;
+    let mut bytes: [u8; 16] = crate::random::bytes().map_err(|error| {
+        NetError::Tls(format!(
+            "the operating system has no random numbers: {error}"
+        ))
+    })?;
     bytes[0] &= 0x7f;
     Ok(SerialNumber::from_slice(&bytes))
 }

@@ -1,6 +1,7 @@
 //! Certificate expiry warnings. All certificates of a cluster may have been issued, and so expire,
 //! on the same day.
 
+use consensus_core::platform;
 use std::time::{Duration, SystemTime};
 use tokio::{
     select,
@@ -41,7 +42,7 @@ pub(crate) async fn watch(mut ends: watch::Receiver<SystemTime>, whose: &'static
     loop {
         let not_after = *ends.borrow_and_update();
         let left = not_after
-            .duration_since(SystemTime::now())
+            .duration_since(platform::wall_clock())
             .unwrap_or_default();
         let due = next(left, warned);
         // The wall clock can jump, so read it again at least once a day.

@@ -3,6 +3,7 @@
 
 use crate::error::NetError;
 use crate::pki::identity::Identity;
+use consensus_core::platform;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     RootCertStore,
@@ -11,7 +12,9 @@ use rustls::{
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
 };
+use rustls::{pki_types::UnixTime, time_provider::TimeProvider};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 /// The ALPN protocol of peers.
 pub(crate) const PEER: &[u8] = b"consensus/1";
@@ -22,14 +25,15 @@ pub(crate) const PROBE: &[u8] = b"consensus-probe/1";
 
 /// TLS 1.3 cipher suites only. All are strong enough, so the cheapest comes first.
 pub(crate) fn crypto() -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider {
-        cipher_suites: vec![
-            provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
-            provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
-            provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-        ],
-        ..provider::default_provider()
-    })
+    let mut provider = provider::default_provider();
+    provider.cipher_suites = vec![
+        provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
+        provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
+        provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+    ];
+    #[cfg(feature = "simulation")]
+    crate::simulation::handshake::seed_tls(&mut provider);
+    Arc::new(provider)
 }
 
 pub(crate) fn roots(identity: &Identity) -> Result<Arc<RootCertStore>, NetError> {
@@ -69,7 +73,7 @@ pub(super) fn server_verifier(identity: &Identity) -> Result<Arc<WebPkiServerVer
 /// tickets and resumption are disabled: a resumed session restores the stored chain without
 /// verifying it, which would bypass rotation and revocation.
 pub(crate) fn server(identity: &Identity) -> Result<QuicServerConfig, NetError> {
-    let mut config = rustls::ServerConfig::builder_with_provider(crypto())
+    let mut config = rustls::ServerConfig::builder_with_details(crypto(), Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13])
         .map_err(tls)?
         .with_client_cert_verifier(client_verifier(identity)?)
@@ -84,7 +88,7 @@ pub(crate) fn server(identity: &Identity) -> Result<QuicServerConfig, NetError> 
 
 /// Client configuration.
 pub(crate) fn client(identity: &Identity, alpn: &[u8]) -> Result<QuicClientConfig, NetError> {
-    let mut config = rustls::ClientConfig::builder_with_provider(crypto())
+    let mut config = rustls::ClientConfig::builder_with_details(crypto(), Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13])
         .map_err(tls)?
         .with_webpki_verifier(server_verifier(identity)?)
@@ -98,4 +102,25 @@ pub(crate) fn client(identity: &Identity, alpn: &[u8]) -> Result<QuicClientConfi
         config.alpn_protocols.push(CLIENT.to_vec());
     }
     QuicClientConfig::try_from(config).map_err(tls)
+}
+
+/// Gives rustls and quinn the same wall clock as the rest of the node.
+#[derive(Debug)]
+pub(crate) struct WallClock;
+
+impl TimeProvider for WallClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(now())
+    }
+}
+
+impl quinn::TimeSource for WallClock {
+    fn now(&self) -> SystemTime {
+        platform::wall_clock()
+    }
+}
+
+pub(super) fn now() -> UnixTime {
+    let since_epoch = platform::wall_clock().duration_since(SystemTime::UNIX_EPOCH);
+    UnixTime::since_unix_epoch(since_epoch.unwrap_or_default())
 }

@@ -7,7 +7,7 @@ use crate::pki::{diagnosis, revocation::Revoked, tls};
 use rustls::{
     CertificateError, Error, InconsistentKeys,
     client::{danger::ServerCertVerifier as _, verify_server_name},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName},
     server::ParsedCertificate,
     sign::CertifiedKey,
 };
@@ -118,7 +118,7 @@ fn rejection(identity: &Identity) -> Result<Option<Rejection>, NetError> {
     let [first, others @ ..] = identity.chain() else {
         return Err(NameError::Unparsable.into());
     };
-    let (name, now) = (identity.name(), UnixTime::now());
+    let (name, now) = (identity.name(), tls::now());
     let mut results = Vec::new();
     // TLS consults only one list per issuer, whereas nodes apply them all.
     if Revoked::of(identity.revoked())?.contains_any(identity.chain()) {
@@ -173,7 +173,9 @@ fn has_short_rsa_key(identity: &Identity) -> bool {
 fn check_validity_period(certificate: &CertificateDer<'_>, file: &Path) -> Result<(), NetError> {
     let parsed = X509Certificate::from_der(certificate);
     let (_, parsed) = parsed.map_err(|_| NameError::Unparsable)?;
-    let (validity, now) = (parsed.validity(), ASN1Time::now());
+    let validity = parsed.validity();
+    let now = ASN1Time::from_timestamp(tls::now().as_secs().try_into().unwrap_or(i64::MAX));
+    let now = now.unwrap_or(validity.not_after);
     if validity.is_valid_at(now) {
         return Ok(());
     }

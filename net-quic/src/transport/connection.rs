@@ -11,6 +11,7 @@ use crate::transport::peer::{CLASSES, NotTaken, Peer, place, run_of};
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use bytes::Bytes;
+use consensus_core::platform;
 use consensus_core::{Class, Decoder, Field, GroupId};
 use quinn::{Connection, ConnectionError, RecvStream};
 use std::{
@@ -215,7 +216,7 @@ async fn serve(
 /// Waits for the moment at which this connection must be over. The side that dialled has replaced it
 /// before; see `dial`.
 async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> Refused {
-    let left = not_after.duration_since(SystemTime::now());
+    let left = not_after.duration_since(platform::wall_clock());
     let left = left.unwrap_or_default();
     let most = shared.limits.connection_age;
     // The dialer draws its moment below the age, and gets some time on top to make another.

@@ -13,6 +13,7 @@ use crate::transport::race;
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use consensus_core::NodeId;
+use consensus_core::platform;
 use quinn::Connection;
 use std::{
     net::SocketAddr,
@@ -164,7 +165,9 @@ async fn hold(
     own_end: SystemTime,
 ) -> bool {
     let end = own_end.min(settled.name.not_after);
-    let left = end.duration_since(SystemTime::now()).unwrap_or_default();
+    let left = end
+        .duration_since(platform::wall_clock())
+        .unwrap_or_default();
     let age = age_max(shared.limits.connection_age, left);
     let replace = deadline::within(age - (age / 4).mul_f64(shared.draw()));
     let (lost, ended) = oneshot::channel::<()>();

@@ -154,7 +154,7 @@ impl Endpoint {
             services_by_group: RwLock::default(),
             flusher: Arc::default(),
             flushes_together: AtomicBool::new(false),
-            chance: Mutex::new(quic::chance()),
+            chance: Mutex::new(crate::random::generator()),
             tasks: Mutex::new(Some(JoinSet::new())),
             runtime: Handle::current(),
             limits,

@@ -10,8 +10,6 @@ use quinn::{
     congestion::CubicConfig,
 };
 use quinn_proto::HashedConnectionIdGenerator;
-use rand::{SeedableRng, rngs::SysRng};
-use rand_pcg::Pcg64;
 use ring::{digest, hmac};
 use std::{sync::Arc, time::Duration};
 
@@ -31,11 +29,6 @@ const PACKETS_UNACKNOWLEDGED: u32 = 10;
 /// An acknowledgement waits no longer for the answer that it would leave with. A sender takes a packet for lost only after this
 /// time: with QUIC's 25 ms, a lost one costs a hundred round trips of a local network.
 const ACK_WITHIN: Duration = Duration::from_millis(5);
-
-/// A generator for jitter alone: agreement does not depend on it.
-pub(crate) fn chance() -> Pcg64 {
-    Pcg64::try_from_rng(&mut SysRng).unwrap_or_else(|_| Pcg64::seed_from_u64(0))
-}
 
 /// A secret of this node alone, the same in each of its runs.
 fn secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
@@ -57,10 +50,13 @@ pub(crate) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(reset));
     // After a restart every client has a connection that this run does not know, and the default notifies fifty of
     // them a second. A reset is shorter than the packet that asked for it, so it amplifies nothing and echoes end.
+    config.rng_seed(crate::random::bytes().ok());
     config.min_reset_interval(Duration::ZERO);
     // Fails below 1200 alone.
     let _ = config.max_udp_payload_size(DATAGRAM_MAX);
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
+    #[cfg(feature = "simulation")]
+    crate::simulation::handshake::seed_endpoint(&mut config, ids);
     config
 }
 
@@ -110,9 +106,12 @@ pub(crate) fn server(
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server(identity)?));
     config
         .transport_config(transport(limits))
+        .time_source(Arc::new(tls::WallClock))
         .max_incoming(limits.handshakes)
         .incoming_buffer_size(64 << 10)
         .incoming_buffer_size_total(2 << 20);
+    #[cfg(feature = "simulation")]
+    crate::simulation::handshake::seed_server(&mut config);
     Ok(config)
 }
 
@@ -124,6 +123,8 @@ pub(crate) fn client(
 ) -> Result<quinn::ClientConfig, NetError> {
     let mut config = quinn::ClientConfig::new(Arc::new(tls::client(identity, alpn)?));
     config.transport_config(transport(limits));
+    #[cfg(feature = "simulation")]
+    crate::simulation::handshake::seed_client(&mut config);
     Ok(config)
 }
 

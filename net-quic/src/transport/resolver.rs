@@ -38,6 +38,10 @@ pub struct SystemResolver;
 
 impl Resolver for SystemResolver {
     fn resolve<'a>(&'a self, name: &'a str, port: u16) -> LookUp<'a> {
+        #[cfg(feature = "simulation")]
+        if let Some(found) = crate::simulation::resolve(name, port) {
+            return Box::pin(std::future::ready(found));
+        }
         Box::pin(async move { Ok(tokio::net::lookup_host((name, port)).await?.collect()) })
     }
 }

@@ -10,6 +10,7 @@ use crate::transport::open_calls::OpenCalls;
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use bytes::Bytes;
+use consensus_core::platform;
 use consensus_core::{
     ClientId, Epoch, Field, GroupId, Index, NodeId, Sequence, Wire,
     contract::replicated_log::{Manifest, SnapshotId},
@@ -17,13 +18,7 @@ use consensus_core::{
     service::{Answer, Manage, Refusal, checksum},
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use std::{
-    collections::BTreeSet,
-    mem,
-    pin::Pin,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{collections::BTreeSet, mem, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::yield_now,
@@ -163,7 +158,10 @@ impl<G: Gateway> Serve for Service<G> {
         settled: Settled,
     ) -> Boxed<'static, Option<Refused>> {
         Box::pin(async move {
-            let left = settled.name.not_after.duration_since(SystemTime::now());
+            let left = settled
+                .name
+                .not_after
+                .duration_since(platform::wall_clock());
             let left = left.unwrap_or_default();
             let most = shared.limits.connection_age.saturating_mul(2);
             tokio::select! {

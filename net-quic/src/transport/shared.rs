@@ -21,6 +21,7 @@ use crate::transport::resolver::HostNames;
 use crate::transport::server::Serve;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::{Counter, Stats};
+use consensus_core::platform;
 use consensus_core::{DiskId, Epoch, GroupId, NodeId, sorted::SortedMap};
 use rand::RngExt;
 use rand_pcg::Pcg64;
@@ -145,7 +146,8 @@ impl Shared {
     /// Runs work that waits for the disk on a thread of its own, where it delays no task. May be
     /// called from any thread.
     pub(crate) fn blocking(&self, work: impl FnOnce() + Send + 'static) {
-        self.runtime.spawn_blocking(work);
+        let _runtime = self.runtime.enter();
+        platform::spawn_blocking(work);
     }
 
     pub(crate) fn transfers(&self, group: GroupId) -> Option<Arc<SnapshotTransfers>> {
@@ -255,7 +257,8 @@ impl Shared {
 
     pub(crate) fn certificate_expires(&self) -> Duration {
         let ends = self.not_after.borrow();
-        ends.duration_since(SystemTime::now()).unwrap_or_default()
+        ends.duration_since(platform::wall_clock())
+            .unwrap_or_default()
     }
 
     /// Ends when the certificate that `connection` stands on is revoked.

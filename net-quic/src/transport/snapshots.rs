@@ -10,6 +10,7 @@ pub(crate) use limit::{Asks, SessionLimit};
 
 use crate::transport::bulk::BulkError;
 use crate::transport::shared::Shared;
+use consensus_core::platform;
 use consensus_core::{
     Epoch, GroupId, Index, NodeId,
     contract::replicated_log::{Manifest, SnapshotId},
@@ -35,7 +36,7 @@ use tokio::{
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // Erase the types, so that tokio's task code is not monomorphized for every closure and result.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
-    match tokio::task::spawn_blocking(work).await {
+    match platform::spawn_blocking(work).await {
         Ok(done) => *done.downcast().expect("it is what `work` has returned"),
         Err(ended) => match ended.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
@@ -220,7 +221,7 @@ impl SnapshotTransfers {
             return;
         }
         let transfers = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || transfers.wait_until_written());
+        let written = platform::spawn_blocking(move || transfers.wait_until_written());
         if timeout(STOPS_WITHIN, written).await.is_err() {
             tracing::warn!("the state machine does not go on with its snapshot, which is given up");
         }

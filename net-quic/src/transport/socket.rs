@@ -44,11 +44,8 @@ pub(crate) fn open(
         io::ErrorKind::AddrInUse => NetError::AddressInUse(address),
         _ => NetError::Bind { address, source },
     };
-    let socket = bind(address, UdpSocket::bind).map_err(failed)?;
-    // Best effort: a smaller buffer only drops packets sooner.
-    let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER);
+    let mut socket = bind_udp(address).map_err(failed)?;
     let runtime = Arc::new(TokioRuntime);
-    let mut socket: Arc<dyn AsyncUdpSocket> = Arc::new(Socket::new(socket).map_err(failed)?);
     let opened = Arc::downgrade(&socket);
     if let Some(link) = link {
         socket = link.wrap(socket);
@@ -63,6 +60,17 @@ pub(crate) fn open(
 struct Socket {
     io: tokio::net::UdpSocket,
     state: UdpSocketState,
+}
+
+fn bind_udp(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    #[cfg(feature = "simulation")]
+    if let Some(bound) = crate::simulation::bind(address) {
+        return bound;
+    }
+    let socket = bind(address, UdpSocket::bind)?;
+    // Best effort: a smaller buffer only drops packets sooner.
+    let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER);
+    Ok(Arc::new(Socket::new(socket)?))
 }
 
 impl Socket {
@@ -200,7 +208,7 @@ impl AsyncUdpSocket for NullSocket {
 }
 
 #[derive(Debug)]
-struct AlwaysReady;
+pub(crate) struct AlwaysReady;
 
 impl UdpPoller for AlwaysReady {
     fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

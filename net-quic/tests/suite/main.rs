@@ -28,5 +28,6 @@ mod restart;
 mod rotation;
 mod session_limit;
 mod sessions;
+mod simulation;
 mod typed;
 mod verification;

@@ -346,7 +346,8 @@ pub(super) async fn withdraw(
 }
 
 /// The group's response behind `error`, if any.
-pub(super) fn answer(error: &anyhow::Error) -> Option<ManageError> {
+#[must_use]
+pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
     error.downcast_ref::<NotDone>().map(|error| error.answer)
 }
 

@@ -21,9 +21,10 @@ use crate::{
     node::{StartError, folder::Folder, founding::write},
 };
 use consensus_core::{DiskId, GroupId, NodeId, sorted::SortedMap, storage::founding::Founding};
+use std::collections::BTreeSet;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
 };
 
 type Disks = BTreeMap<NodeId, DiskId>;
@@ -44,6 +45,8 @@ pub(in crate::node) struct DisksMet {
     named: Disks,
     /// Held by who writes to the folder.
     writing: Mutex<()>,
+    /// The arguments of [`keep`](Self::keep) whose last write failed.
+    unsaved: Mutex<BTreeSet<Option<GroupId>>>,
 }
 
 #[derive(Default)]
@@ -106,12 +109,19 @@ impl DisksMet {
         }
         let is_news = state.first.len() > before;
         drop(state);
-        if is_news {
-            self.keep(None);
-        }
-        for group in settled {
-            self.keep(Some(group));
-        }
+        let mut to_save = self.unsaved().clone();
+        to_save.extend(is_news.then_some(None));
+        to_save.extend(settled.into_iter().map(Some));
+        to_save.into_iter().for_each(|group| self.keep(group));
+    }
+
+    fn unsaved(&self) -> MutexGuard<'_, BTreeSet<Option<GroupId>>> {
+        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a write has failed. The next [`learn`](Self::learn) retries it.
+    pub(in crate::node) fn has_unsaved(&self) -> bool {
+        !self.unsaved().is_empty()
     }
 
     /// Follows the connections of a host that keeps nothing.
@@ -147,10 +157,12 @@ impl DisksMet {
             folder.make()?;
             write(&founding, &folder)
         };
-        if let Err(error) = attempt() {
-            tracing::warn!(
-                "the other nodes' disks are not kept, so a blank one could be taken for a founder's after a restart: {error}"
-            );
+        match attempt() {
+            Ok(()) => drop(self.unsaved().remove(&group)),
+            Err(error) if self.unsaved().insert(group) => tracing::warn!(
+                "cannot save the peers' disk IDs, and will retry; until then a blank disk could be accepted after a restart: {error}"
+            ),
+            Err(_) => {}
         }
     }
 

@@ -9,19 +9,15 @@ use super::{
     open_disk::OpenDisk,
 };
 use crate::node::{Durability, folder::Folder};
+use consensus_core::platform;
 use consensus_core::{
     GroupId, Lsn,
     runtime::SharedDisk,
     sorted::SortedMap,
     storage::{Recovered, wal::read_short_groups},
 };
-use std::{
-    collections::BTreeMap,
-    mem,
-    sync::Arc,
-    thread::{self, JoinHandle},
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem, sync::Arc, thread, time::Duration};
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep};
 
 /// How often groups that keep the log too long are asked to write anew what they need. A busy one asks by itself.
@@ -82,7 +78,7 @@ impl Log {
 impl Reclaiming {
     pub(super) async fn run(self) {
         let mut held_since = SortedMap::new();
-        let mut copying: Option<JoinHandle<()>> = None;
+        let mut copying: Option<oneshot::Receiver<()>> = None;
         loop {
             sleep(EVERY).await;
             let Some(held) = self.ask() else { return };
@@ -95,7 +91,10 @@ impl Reclaiming {
                 }
             }
             // Replicas are asked meanwhile: to read a long log takes long.
-            if copying.as_ref().is_none_or(JoinHandle::is_finished) {
+            if copying
+                .as_mut()
+                .is_none_or(|done| done.try_recv() != Err(TryRecvError::Empty))
+            {
                 copying = self.renew(due);
             }
         }
@@ -121,7 +120,7 @@ impl Reclaiming {
     }
 
     /// Copies what is `due`, or a part of it, on a thread.
-    fn renew(&self, mut due: Vec<(GroupId, usize)>) -> Option<JoinHandle<()>> {
+    fn renew(&self, mut due: Vec<(GroupId, usize)>) -> Option<oneshot::Receiver<()>> {
         if due.is_empty() {
             return None;
         }
@@ -148,10 +147,21 @@ impl Reclaiming {
         }
         let task = self.clone();
         // Applications that hang may hold all threads that tokio has for such work.
-        let copying = thread::Builder::new().name("reclaim".into());
-        copying
-            .spawn(move || task.copy_all(&log, renewing, most))
-            .ok()
+        let (running, done) = oneshot::channel();
+        let copy = move || {
+            task.copy_all(&log, renewing, most);
+            drop((task, running));
+        };
+        match platform::simulated() {
+            Some(_) => drop(platform::spawn_blocking(copy)),
+            None => drop(
+                thread::Builder::new()
+                    .name("reclaim".into())
+                    .spawn(copy)
+                    .ok()?,
+            ),
+        }
+        Some(done)
     }
 
     /// Waits for the disk. Reads the log once, and of each group no more than `most` bytes.

@@ -1,10 +1,11 @@
 //! Settings of a host and of its replicas.
 
 use crate::{Identity, Limits, LinkControl, node::Durability};
+use consensus_core::platform;
 use consensus_core::{
     ClusterId, GroupId, NodeId,
     runtime::{self, Placement, Runnable},
-    storage::wal::{FileSystem, RealFileSystem},
+    storage::wal::FileSystem,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,7 +56,7 @@ impl HostSettings {
             nodes,
             listen: None,
             durability: Durability::Memory,
-            files: Arc::new(RealFileSystem),
+            files: platform::files(),
             limits: Limits::default(),
             link: None,
         }

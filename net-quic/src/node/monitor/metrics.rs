@@ -9,6 +9,7 @@ use crate::{
         inspect::{Inspected, last_and_committed},
     },
 };
+use consensus_core::platform;
 use consensus_core::{
     GroupId,
     contract::replicated_log::{LogRole, LogView},
@@ -275,7 +276,7 @@ fn node(page: &mut Page, node: &Common, replicas: &[Replica]) {
         "Starts of the node on this disk",
         u64::from(node.boot.0),
     );
-    let until = SystemTime::now() + node.certificate_expires;
+    let until = platform::wall_clock() + node.certificate_expires;
     let until = until.duration_since(SystemTime::UNIX_EPOCH);
     page.gauge(
         "certificate_expiry_timestamp_seconds",

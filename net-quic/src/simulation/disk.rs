@@ -1,0 +1,465 @@
+//! The simulated disk: real files in a temporary directory, plus a record of what is not durable.
+//!
+//! The real files play the page cache. Nothing is ever synced for real. A power loss rewrites the
+//! files to a state that [`FileSystem`] allows: each unsynced sector, length and name change is
+//! kept or lost on its own. Files that a program writes by other means count as durable at once,
+//! so a state machine can use any storage library.
+
+use super::{
+    process::Context,
+    state::{State, lock},
+};
+use consensus_core::storage::wal::{FileSystem, LogFile, RealFileSystem};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, ErrorKind},
+    os::unix::fs::{FileExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, Weak},
+};
+
+const SECTOR: u64 = 512;
+
+/// The capacity that the disk reports but does not enforce. A node derives its segment size from
+/// it, so short runs fill many segments.
+const CAPACITY: u64 = 4 << 20;
+
+enum Change {
+    Write(u64, Vec<u8>),
+    Length(u64),
+}
+
+impl Change {
+    fn apply(&self, content: &mut Vec<u8>) {
+        match self {
+            Self::Length(length) => content.resize(*length as usize, 0),
+            Self::Write(offset, bytes) => {
+                let (start, end) = (*offset as usize, *offset as usize + bytes.len());
+                content.resize(content.len().max(end), 0);
+                content[start..end].copy_from_slice(bytes);
+            }
+        }
+    }
+}
+
+struct Journal {
+    durable: Vec<u8>,
+    unsynced: Vec<Change>,
+    /// A failed sync has dropped changes, so the real file may differ from `durable` for good.
+    has_lost_changes: bool,
+}
+
+struct Inode {
+    file: File,
+    /// None until the first change.
+    journal: Mutex<Option<Journal>>,
+}
+
+impl Inode {
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn content(&self) -> io::Result<Vec<u8>> {
+        let mut content = vec![0; self.length()? as usize];
+        self.file.read_exact_at(&mut content, 0)?;
+        Ok(content)
+    }
+}
+
+/// A name that referred to one file, or to none, and now refers to another.
+struct Relink {
+    path: PathBuf,
+    before: Option<Arc<Inode>>,
+    after: Option<Arc<Inode>>,
+}
+
+/// A fault that hits a later file operation.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Trap {
+    /// The power fails just before the operation.
+    PowerLoss,
+    /// The operation fails with an I/O error.
+    Error,
+}
+
+#[derive(Default)]
+pub(super) struct Disk {
+    /// By inode number. The order differs between runs, so this is never iterated.
+    inodes: BTreeMap<u64, Weak<Inode>>,
+    /// The files whose content differs from their durable content.
+    dirty: Vec<Arc<Inode>>,
+    /// Name changes whose directory has not been synced. Those of one entry are atomic.
+    relinks: Vec<Vec<Relink>>,
+    /// The locks that the process holds, by a number of their own.
+    locks: BTreeMap<u64, Box<dyn Send>>,
+    locks_taken: u64,
+    /// The free bytes while the disk is nearly full.
+    pub(super) free: Option<u64>,
+    /// A trap, and the number of modifying operations that succeed before it.
+    pub(super) trap: Option<(Trap, u64)>,
+    /// Set when the power has failed: the percentage of unsynced changes that survive.
+    pub(super) power_loss: Option<u64>,
+}
+
+impl Disk {
+    pub(super) fn release_locks(&mut self) {
+        self.locks.clear();
+    }
+
+    fn inode(&mut self, path: &Path) -> io::Result<Option<Arc<Inode>>> {
+        let file = match File::options().read(true).write(true).open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let known = self.inodes.entry(file.metadata()?.ino()).or_default();
+        Ok(Some(known.upgrade().unwrap_or_else(|| {
+            let journal = Mutex::default();
+            let inode = Arc::new(Inode { file, journal });
+            *known = Arc::downgrade(&inode);
+            inode
+        })))
+    }
+
+    /// Accounts for a file whose length changes.
+    fn resize(&mut self, from: u64, to: u64) -> io::Result<()> {
+        if let Some(free) = &mut self.free {
+            *free = (*free + from)
+                .checked_sub(to)
+                .ok_or(ErrorKind::StorageFull)?;
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, inode: &Arc<Inode>, change: Change) -> io::Result<()> {
+        let length = inode.length()?;
+        match &change {
+            Change::Length(new) => self.resize(length, *new)?,
+            Change::Write(at, bytes) => self.resize(length, length.max(at + bytes.len() as u64))?,
+        }
+        let mut journal = lock(&inode.journal);
+        let journal = match &mut *journal {
+            Some(journal) => journal,
+            None => journal.insert(Journal {
+                durable: inode.content()?,
+                unsynced: Vec::new(),
+                has_lost_changes: false,
+            }),
+        };
+        match &change {
+            Change::Length(new) => inode.file.set_len(*new)?,
+            Change::Write(at, bytes) => inode.file.write_all_at(bytes, *at)?,
+        }
+        journal.unsynced.push(change);
+        if !self.dirty.iter().any(|dirty| Arc::ptr_eq(dirty, inode)) {
+            self.dirty.push(Arc::clone(inode));
+        }
+        Ok(())
+    }
+
+    /// Reverts the files to a state that a power loss may leave, if the power has failed.
+    pub(super) fn recover(&mut self, state: &State) -> io::Result<()> {
+        let Some(percent) = self.power_loss.take() else {
+            return Ok(());
+        };
+        let survives = || state.random(1..=100) <= percent;
+        for inode in self.dirty.drain(..) {
+            let Some(Journal {
+                durable: mut content,
+                unsynced,
+                ..
+            }) = lock(&inode.journal).take()
+            else {
+                continue;
+            };
+            let sectors = unsynced.into_iter().flat_map(split_into_sectors);
+            sectors
+                .filter(|_| survives())
+                .for_each(|change| change.apply(&mut content));
+            inode.file.set_len(content.len() as u64)?;
+            inode.file.write_all_at(&content, 0)?;
+        }
+        let mut names = BTreeMap::new();
+        for relinks in self.relinks.drain(..) {
+            let is_kept = survives();
+            for relink in relinks {
+                let target = names.entry(relink.path).or_insert(relink.before);
+                if is_kept {
+                    *target = relink.after;
+                }
+            }
+        }
+        // An operator may have moved or deleted a whole directory in the meantime.
+        names.retain(|path, _| path.parent().is_some_and(Path::exists));
+        for (path, inode) in names {
+            if path.exists() {
+                fs::remove_file(&path)?;
+            }
+            if let Some(inode) = inode {
+                fs::write(&path, inode.content()?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes everything durable, as the kernel does some time after a process has exited.
+    pub(super) fn write_back(&mut self) {
+        self.dirty
+            .drain(..)
+            .for_each(|inode| *lock(&inode.journal) = None);
+        self.relinks.clear();
+    }
+}
+
+fn split_into_sectors(change: Change) -> Vec<Change> {
+    let Change::Write(mut offset, bytes) = change else {
+        return vec![change];
+    };
+    let (mut rest, mut sectors) = (&bytes[..], Vec::new());
+    while !rest.is_empty() {
+        let length = rest.len().min((SECTOR - offset % SECTOR) as usize);
+        sectors.push(Change::Write(offset, rest[..length].to_vec()));
+        (offset, rest) = (offset + length as u64, &rest[length..]);
+    }
+    sectors
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Operation {
+    CreateDir,
+    Create,
+    Rename,
+    Remove,
+    SyncDir,
+    Write,
+    Sync,
+    Resize,
+}
+
+/// The disk of a machine as one process sees it.
+pub(super) struct SimulatedFiles(pub(super) Arc<Context>);
+
+impl SimulatedFiles {
+    fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
+        match self.0.is_alive() {
+            true => Ok(lock(&self.0.machine.disk)),
+            false => Err(io::Error::other("the process has crashed")),
+        }
+    }
+
+    /// Begins an operation that modifies the disk, unless a trap hits it.
+    fn modify(&self, operation: Operation, bytes: u64) -> io::Result<MutexGuard<'_, Disk>> {
+        let (context, mut disk) = (&self.0, self.disk()?);
+        context.state.observe([context.id, operation as u64, bytes]);
+        if disk.free.is_some() {
+            // A node may be unable to start on a full disk.
+            context.allow_failure();
+        }
+        match disk.trap.take() {
+            None => {}
+            Some((trap, left @ 1..)) => disk.trap = Some((trap, left - 1)),
+            Some((trap, 0)) => {
+                context.log(format_args!(
+                    "fault: {trap:?} at the file operation {operation:?}"
+                ));
+                context.allow_failure();
+                if matches!(trap, Trap::PowerLoss) {
+                    disk.power_loss = Some(context.state.random(0..=100));
+                    context.kill();
+                }
+                return Err(io::Error::other("simulated I/O error"));
+            }
+        }
+        Ok(disk)
+    }
+
+    fn hold(&self, guard: Option<Box<dyn Send>>) -> io::Result<Option<Box<dyn Send>>> {
+        let mut disk = self.disk()?;
+        Ok(guard.map(|guard| {
+            disk.locks_taken += 1;
+            let number = disk.locks_taken;
+            disk.locks.insert(number, guard);
+            Box::new(HeldLock(Arc::clone(&self.0), number)) as _
+        }))
+    }
+
+    fn handle(&self, inode: Option<Arc<Inode>>) -> io::Result<Box<dyn LogFile>> {
+        let (files, inode) = (Self(Arc::clone(&self.0)), inode.ok_or(ErrorKind::NotFound)?);
+        Ok(Box::new(SimulatedFile { files, inode }))
+    }
+}
+
+/// Releases a lock. A crash releases it even if this value has leaked.
+struct HeldLock(Arc<Context>, u64);
+
+impl Drop for HeldLock {
+    fn drop(&mut self) {
+        lock(&self.0.machine.disk).locks.remove(&self.1);
+    }
+}
+
+impl FileSystem for SimulatedFiles {
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        let _disk = self.modify(Operation::CreateDir, 0)?;
+        RealFileSystem.create_dir(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let _disk = self.disk()?;
+        let mut names = RealFileSystem.list(dir)?;
+        names.sort();
+        Ok(names)
+    }
+
+    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        let _disk = self.disk()?;
+        RealFileSystem.read(file, limit)
+    }
+
+    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
+        let mut disk = self.modify(Operation::Create, 0)?;
+        if let Some(inode) = disk.inode(file)? {
+            disk.change(&inode, Change::Length(0))?;
+            return self.handle(Some(inode));
+        }
+        RealFileSystem.create(file)?;
+        let inode = disk.inode(file)?;
+        disk.relinks.push(vec![Relink {
+            path: file.to_owned(),
+            before: None,
+            after: inode.clone(),
+        }]);
+        self.handle(inode)
+    }
+
+    fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
+        let inode = self.disk()?.inode(file)?;
+        self.handle(inode)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut disk = self.modify(Operation::Rename, 0)?;
+        let (moved, replaced) = (disk.inode(from)?, disk.inode(to)?);
+        fs::rename(from, to)?;
+        if let Some(replaced) = &replaced {
+            disk.resize(replaced.length()?, 0)?;
+        }
+        disk.relinks.push(vec![
+            Relink {
+                path: from.to_owned(),
+                before: moved.clone(),
+                after: None,
+            },
+            Relink {
+                path: to.to_owned(),
+                before: replaced,
+                after: moved,
+            },
+        ]);
+        Ok(())
+    }
+
+    fn remove(&self, file: &Path) -> io::Result<()> {
+        let mut disk = self.modify(Operation::Remove, 0)?;
+        let removed = disk.inode(file)?.ok_or(ErrorKind::NotFound)?;
+        fs::remove_file(file)?;
+        disk.resize(removed.length()?, 0)?;
+        disk.relinks.push(vec![Relink {
+            path: file.to_owned(),
+            before: Some(removed),
+            after: None,
+        }]);
+        Ok(())
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        let mut disk = self.modify(Operation::SyncDir, 0)?;
+        fs::metadata(dir)?;
+        let is_inside = |relink: &Relink| relink.path.parent() == Some(dir);
+        disk.relinks
+            .retain(|relinks| !relinks.iter().any(is_inside));
+        Ok(())
+    }
+
+    fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        self.hold(RealFileSystem.lock(file)?)
+    }
+
+    fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        self.hold(RealFileSystem.lock_dir(dir)?)
+    }
+
+    fn capacity(&self, _: &Path) -> io::Result<Option<u64>> {
+        Ok(Some(CAPACITY))
+    }
+
+    fn free(&self, _: &Path) -> io::Result<Option<u64>> {
+        Ok(self.disk()?.free)
+    }
+}
+
+struct SimulatedFile {
+    files: SimulatedFiles,
+    inode: Arc<Inode>,
+}
+
+impl LogFile for SimulatedFile {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.inode.file.read_at(bytes, offset)
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        self.inode.length()
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        let mut disk = self.files.modify(Operation::Write, bytes.len() as u64)?;
+        disk.change(&self.inode, Change::Write(offset, bytes.to_vec()))?;
+        Ok(bytes.len())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let begun = self.files.modify(Operation::Sync, 0);
+        let mut journal = lock(&self.inode.journal);
+        let Some(Journal {
+            durable,
+            unsynced,
+            has_lost_changes,
+        }) = &mut *journal
+        else {
+            return begun.map(drop);
+        };
+        let mut disk = begun.inspect_err(|_| {
+            // After a failed sync Linux marks the pages clean: reads still return them, but no
+            // later sync writes them (Rebello et al., "Can Applications Recover from fsync
+            // Failures?", 2020).
+            if self.files.0.is_alive() {
+                unsynced.retain(|change| matches!(change, Change::Length(_)));
+                *has_lost_changes = true;
+            }
+        })?;
+        unsynced.drain(..).for_each(|change| change.apply(durable));
+        if !*has_lost_changes {
+            disk.dirty.retain(|dirty| !Arc::ptr_eq(dirty, &self.inode));
+        }
+        Ok(())
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        match length > self.length()? {
+            true => self.set_len(length),
+            false => Ok(()),
+        }
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        let mut disk = self.files.modify(Operation::Resize, length)?;
+        disk.change(&self.inode, Change::Length(length))
+    }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let inode = self.files.disk()?.inode(path)?;
+        Ok(inode.is_some_and(|inode| Arc::ptr_eq(&inode, &self.inode)))
+    }
+}

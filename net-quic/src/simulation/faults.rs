@@ -1,0 +1,321 @@
+//! Injects the faults of [`consensus_core::fault`] into a simulation, and removes them again.
+
+use super::{
+    disk::Trap,
+    network::Rule,
+    state::{TICK, lock},
+    world::{Slot, World},
+};
+use consensus_core::{
+    NodeId,
+    fault::{Fault, FaultKind, Rate, Target},
+};
+use futures_util::future::join;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::sleep;
+
+/// A trap hits one of this many modifying file operations. A start takes about as many.
+const TRAP_WITHIN: u64 = 24;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+type Undo = Box<dyn FnOnce(&World)>;
+
+#[derive(Default)]
+pub(super) struct ActiveFaults {
+    injected: u64,
+    /// By the ID of the fault.
+    undo: Vec<(u64, Undo)>,
+    pub(super) counts: BTreeMap<FaultKind, u64>,
+}
+
+impl World {
+    /// The kinds of faults that [`inject`](Self::inject) supports.
+    ///
+    /// Some kinds do more here than in other tools. Half of the pauses are suspensions, during
+    /// which the monotonic clock stops. `torn` cuts the power at one of the next file operations,
+    /// and `eio` fails one. `slow` delays applications, snapshots and other blocking work. `skew`
+    /// makes the wall clock jump.
+    pub const FAULTS: &[FaultKind] = {
+        use FaultKind::*;
+        &[
+            Drop, Dup, Reorder, Delay, Cut, Isolate, Deaf, Mute, Star, Chain, Kill, Restart,
+            Powerloss, Pause, Slow, Skew, Torn, Lost, Eio, Enospc, Slowdisk, Garbage,
+        ]
+    };
+
+    /// Injects `fault`, which lasts until [`heal`](Self::heal). A target that no machine matches,
+    /// such as the leader during an election, is replaced by a random machine.
+    ///
+    /// # Panics
+    /// For a kind that is not in [`FAULTS`](Self::FAULTS).
+    pub fn inject(&self, fault: &Fault) {
+        self.begin(fault);
+    }
+
+    /// Removes all faults. Machines that a fault has stopped start again.
+    pub fn heal(&self) {
+        self.note("all faults end");
+        self.undo(|_| true);
+    }
+
+    /// Injects random faults of `kinds` for `duration`, at most two at a time. All of them have
+    /// ended when this returns.
+    ///
+    /// # Panics
+    /// For a kind that is not in [`FAULTS`](Self::FAULTS).
+    pub async fn inject_random_faults(&self, kinds: &[FaultKind], duration: Duration) {
+        let end = self.elapsed() + duration;
+        let wait = async |longest| {
+            sleep(
+                self.duration_up_to(longest)
+                    .min(end.saturating_sub(self.elapsed())),
+            )
+            .await;
+        };
+        let one_at_a_time = async || {
+            while self.elapsed() < end {
+                if let Some(kind) = self.pick(kinds) {
+                    let fault = self.draw(kind);
+                    let id = self.begin(&fault);
+                    // Longer than an idle timeout sometimes, so that connections are lost too.
+                    wait(Duration::from_secs(if self.0.state.one_in(8) {
+                        8
+                    } else {
+                        2
+                    }))
+                    .await;
+                    self.note(format_args!("fault ends: {fault}"));
+                    self.undo(|other| other == id);
+                }
+                wait(Duration::from_secs(1)).await;
+            }
+        };
+        join(one_at_a_time(), one_at_a_time()).await;
+    }
+
+    /// Counts a fault that the test has injected by its own means, and adds it to the trace.
+    pub fn record_fault(&self, fault: &Fault) {
+        self.note(format_args!("fault: {fault}"));
+        *self
+            .0
+            .faults
+            .borrow_mut()
+            .counts
+            .entry(fault.kind())
+            .or_default() += 1;
+    }
+
+    fn pick<T: Copy>(&self, choices: &[T]) -> Option<T> {
+        let last = choices.len().checked_sub(1)?;
+        Some(choices[self.random(0..=last as u64) as usize])
+    }
+
+    /// Short durations are as likely as long ones.
+    fn duration_up_to(&self, longest: Duration) -> Duration {
+        TICK + self.0.state.delay(longest / (1 << self.random(0..=3)))
+    }
+
+    fn draw(&self, kind: FaultKind) -> Fault {
+        let state = &self.0.state;
+        let machine = || Target::Node(self.pick(&self.machines()).unwrap_or(NodeId(1)));
+        let target = || match self.leader().filter(|_| state.one_in(2)) {
+            Some(leader) => Target::Node(leader),
+            None => machine(),
+        };
+        let rate = |percent| Rate(10_000 * self.random(1..=percent) as u32);
+        match kind {
+            FaultKind::Drop => Fault::Drop(rate(30)),
+            FaultKind::Dup => Fault::Dup(rate(50)),
+            FaultKind::Reorder => Fault::Reorder(rate(50)),
+            FaultKind::Delay => {
+                let mean = self.duration_up_to(Duration::from_millis(200));
+                Fault::Delay {
+                    mean,
+                    jitter: state.delay(mean),
+                }
+            }
+            FaultKind::Cut => Fault::Cut(target(), machine()),
+            FaultKind::Isolate => Fault::Isolate(target()),
+            FaultKind::Deaf => Fault::Deaf(target()),
+            FaultKind::Mute => Fault::Mute(target()),
+            FaultKind::Star => Fault::Star(machine()),
+            FaultKind::Chain => Fault::Chain,
+            FaultKind::Kill => Fault::Kill(target()),
+            FaultKind::Restart => Fault::Restart(target()),
+            FaultKind::Powerloss => Fault::Powerloss,
+            FaultKind::Pause => Fault::Pause(target()),
+            // Up to three seconds for each job: an application that hangs.
+            FaultKind::Slow => Fault::Slow(target(), 3 * 10_u32.pow(self.random(1..=3) as u32)),
+            FaultKind::Skew => Fault::Skew {
+                target: target(),
+                // The longest jump lands outside the validity of every certificate.
+                by: self
+                    .pick(&[DAY / 86_400, DAY / 48, DAY * 100])
+                    .unwrap_or_default(),
+                behind: state.one_in(2),
+            },
+            FaultKind::Torn => Fault::Torn(target()),
+            FaultKind::Lost => Fault::Lost(target()),
+            FaultKind::Eio => Fault::Eio(target()),
+            FaultKind::Enospc => Fault::Enospc(target()),
+            FaultKind::Slowdisk => Fault::Slowdisk(target(), self.duration_up_to(TICK * 800)),
+            FaultKind::Garbage => Fault::Garbage(target()),
+            kind => unsupported(kind),
+        }
+    }
+
+    fn resolve(&self, target: Target) -> Vec<NodeId> {
+        let (mut machines, leader) = (self.machines(), self.leader());
+        let chosen = match target {
+            Target::Node(machine) => Some(machine),
+            Target::Leader | Target::Coordinator => leader.or_else(|| self.pick(&machines)),
+            Target::Follower | Target::Participant => {
+                machines.retain(|machine| Some(*machine) != leader);
+                self.pick(&machines)
+            }
+            Target::Majority => {
+                machines.truncate(machines.len() / 2 + 1);
+                return machines;
+            }
+        };
+        chosen.into_iter().collect()
+    }
+
+    fn undo(&self, is_chosen: impl Fn(u64) -> bool) {
+        let mut faults = self.0.faults.borrow_mut();
+        let chosen: Vec<_> = faults
+            .undo
+            .extract_if(.., |(id, _)| is_chosen(*id))
+            .collect();
+        drop(faults);
+        chosen.into_iter().for_each(|(_, undo)| undo(self));
+        lock(&self.0.state.network)
+            .rules
+            .retain(|(id, _)| !is_chosen(*id));
+    }
+
+    /// Injects `fault` and returns its ID.
+    fn begin(&self, fault: &Fault) -> u64 {
+        self.record_fault(fault);
+        let mut faults = self.0.faults.borrow_mut();
+        faults.injected += 1;
+        let id = faults.injected;
+        drop(faults);
+        let targets = fault
+            .target()
+            .map_or_else(|| self.machines(), |it| self.resolve(it));
+        if let Some(rules) = self.network_rules(fault, &targets) {
+            let rules = rules.into_iter().map(|rule| (id, rule));
+            lock(&self.0.state.network).rules.extend(rules);
+            return id;
+        }
+        for machine in targets {
+            let revert = self.with_slot(machine, |slot| self.affect(slot, fault));
+            let undo = Box::new(move |world: &Self| world.with_slot(machine, revert));
+            self.0.faults.borrow_mut().undo.push((id, undo));
+        }
+        id
+    }
+
+    /// None if `fault` is not one of the network.
+    fn network_rules(&self, fault: &Fault, targets: &[NodeId]) -> Option<Vec<Rule>> {
+        let block = |from, to| Rule::Block { from, to };
+        let machines = self.machines();
+        // Cuts links between nodes only, so clients still reach both sides.
+        let cut = |is_cut: &dyn Fn(NodeId, NodeId) -> bool| {
+            let pairs = machines
+                .iter()
+                .flat_map(|a| machines.iter().map(move |b| (*a, *b)));
+            let pairs = pairs.filter(|(a, b)| a != b && (is_cut(*a, *b) || is_cut(*b, *a)));
+            pairs.map(|(a, b)| block(Some(a), Some(b))).collect()
+        };
+        let each = |rule: &dyn Fn(NodeId) -> Rule| targets.iter().copied().map(rule).collect();
+        let is_target = |machine| targets.contains(&machine);
+        Some(match *fault {
+            Fault::Drop(rate) => vec![Rule::Drop(rate)],
+            Fault::Dup(rate) => vec![Rule::Duplicate(rate)],
+            Fault::Reorder(rate) => vec![Rule::Reorder(rate)],
+            Fault::Delay { mean, jitter } => vec![Rule::Delay { mean, jitter }],
+            Fault::Cut(_, others) => {
+                let others = self.resolve(others);
+                cut(&|a, b| is_target(a) && others.contains(&b))
+            }
+            Fault::Isolate(_) => cut(&|a, b| is_target(a) && !is_target(b)),
+            Fault::Star(_) => cut(&|a, b| !is_target(a) && !is_target(b)),
+            Fault::Chain => {
+                cut(&|a, b| machines.iter().any(|between| a < *between && *between < b))
+            }
+            Fault::Deaf(_) => each(&|machine| block(None, Some(machine))),
+            Fault::Mute(_) => each(&|machine| block(Some(machine), None)),
+            Fault::Garbage(_) => each(&Rule::Garbage),
+            _ => return None,
+        })
+    }
+
+    /// Applies a fault to one machine, and returns the function that reverts it.
+    fn affect(&self, slot: &mut Slot, fault: &Fault) -> Box<dyn FnOnce(&mut Slot)> {
+        let machine = std::sync::Arc::clone(&slot.machine);
+        let (mut conditions, mut disk) = (lock(&machine.conditions), lock(&machine.disk));
+        match *fault {
+            Fault::Kill(_) | Fault::Restart(_) | Fault::Lost(_) | Fault::Powerloss => {
+                match fault {
+                    Fault::Restart(_) => slot.terminate(),
+                    _ => slot.kill(),
+                }
+                match fault {
+                    Fault::Lost(_) => disk.power_loss = Some(0),
+                    Fault::Powerloss => disk.power_loss = Some(self.random(0..=100)),
+                    _ => {}
+                }
+                slot.outages += 1;
+                Box::new(|slot| slot.outages -= 1)
+            }
+            Fault::Pause(_) => {
+                conditions.pauses += 1;
+                conditions.is_suspended = self.0.state.one_in(2);
+                Box::new(|slot| lock(&slot.machine.conditions).pauses -= 1)
+            }
+            Fault::Slow(_, factor) => {
+                let delay = TICK * factor;
+                conditions.blocking_delay += delay;
+                Box::new(move |slot| lock(&slot.machine.conditions).blocking_delay -= delay)
+            }
+            Fault::Slowdisk(_, delay) => {
+                conditions.sync_delay += delay;
+                Box::new(move |slot| lock(&slot.machine.conditions).sync_delay -= delay)
+            }
+            Fault::Skew { by, behind, .. } => {
+                conditions.skew = (by, behind);
+                // A node refuses to start with a certificate that seems invalid.
+                slot.hazards += 1;
+                slot.running
+                    .iter()
+                    .for_each(|running| running.context.allow_failure());
+                Box::new(|slot| {
+                    slot.hazards -= 1;
+                    lock(&slot.machine.conditions).skew = Default::default();
+                })
+            }
+            Fault::Torn(_) | Fault::Eio(_) => {
+                let trap = match fault {
+                    Fault::Torn(_) => Trap::PowerLoss,
+                    _ => Trap::Error,
+                };
+                // Sometimes much later, to reach the rarer operations of snapshots and segments.
+                let within = TRAP_WITHIN << self.random(0..=3);
+                disk.trap = Some((trap, self.random(0..=within)));
+                Box::new(|slot| lock(&slot.machine.disk).trap = None)
+            }
+            Fault::Enospc(_) => {
+                disk.free = Some(self.random(0..=1) * self.random(0..=16 << 10));
+                Box::new(|slot| lock(&slot.machine.disk).free = None)
+            }
+            _ => unsupported(fault.kind()),
+        }
+    }
+}
+
+fn unsupported(kind: FaultKind) -> ! {
+    panic!("a simulation cannot inject `{kind}`; `World::FAULTS` lists the kinds that it can")
+}

@@ -1,0 +1,304 @@
+//! Simulated machines and the processes on them.
+
+use super::{
+    Failure,
+    disk::{Disk, SimulatedFiles},
+    state::{State, TICK, lock},
+};
+use consensus_core::{
+    NodeId,
+    platform::{self, Simulated, Worker},
+    storage::wal::FileSystem,
+};
+use std::{
+    any::Any,
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::Pin,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant, SystemTime},
+};
+use tokio::{
+    runtime::{Builder, Runtime},
+    task::{JoinHandle, LocalSet},
+    time,
+};
+
+/// Every run starts on 2100-01-01. The date is fixed so that logs repeat, and lies in the future
+/// so that the modification times of the real files are never ahead of the wall clock.
+const START_OF_RUN: Duration = Duration::from_secs(4_102_444_800);
+
+/// More task polls than this within one tick are a livelock.
+const POLLS_PER_TICK_MAX: u64 = 1_000_000;
+
+/// The main task of a process.
+pub(super) type Main = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+
+/// The hardware of a node, which outlives its processes.
+pub(super) struct Machine {
+    pub(super) id: NodeId,
+    pub(super) disk: Mutex<Disk>,
+    pub(super) conditions: Mutex<Conditions>,
+}
+
+/// The faults that currently affect a machine, except those of its disk's contents.
+#[derive(Default)]
+pub(super) struct Conditions {
+    /// The wall clock's error, and whether it is behind.
+    pub(super) skew: (Duration, bool),
+    /// The number of faults that pause the process.
+    pub(super) pauses: u32,
+    /// Whether the pause is a suspension, during which the monotonic clock stops too.
+    pub(super) is_suspended: bool,
+    /// The total time spent suspended.
+    pub(super) suspended: Duration,
+    /// Added to the longest time that a blocking job takes.
+    pub(super) blocking_delay: Duration,
+    /// Added to the longest time that a sync of the log takes.
+    pub(super) sync_delay: Duration,
+}
+
+/// A process as the node's code sees it.
+pub(super) struct Context {
+    pub(super) id: u64,
+    pub(super) state: Arc<State>,
+    pub(super) machine: Arc<Machine>,
+    this: Weak<Self>,
+    /// False from the moment of a crash: packets and file operations have no effect any more.
+    is_alive: AtomicBool,
+    /// A fault has hit this process after which a program may fail.
+    may_fail: AtomicBool,
+    workers: Mutex<Vec<Arc<dyn Worker>>>,
+    /// Task polls in the current tick.
+    polls: AtomicU64,
+    has_started_thread: AtomicBool,
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "process {} on machine {}", self.id, self.machine.id)
+    }
+}
+
+impl Context {
+    pub(super) fn new(id: u64, state: &Arc<State>, machine: &Arc<Machine>) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            id,
+            state: Arc::clone(state),
+            machine: Arc::clone(machine),
+            this: this.clone(),
+            is_alive: AtomicBool::new(true),
+            may_fail: AtomicBool::new(false),
+            workers: Mutex::default(),
+            polls: AtomicU64::new(0),
+            has_started_thread: AtomicBool::new(false),
+        })
+    }
+
+    /// The process that this thread is running.
+    pub(super) fn current() -> Option<Arc<Self>> {
+        let process: Arc<dyn Any + Send + Sync> = platform::simulated()?;
+        process.downcast().ok()
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        self.is_alive.load(Relaxed)
+    }
+
+    /// Disconnects the process. The scheduler drops it at the end of the tick, and its destructors
+    /// cannot flush the log or say goodbye to a peer.
+    pub(super) fn kill(&self) {
+        self.is_alive.store(false, Relaxed);
+    }
+
+    pub(super) fn may_fail(&self) -> bool {
+        self.may_fail.load(Relaxed)
+    }
+
+    pub(super) fn allow_failure(&self) {
+        self.may_fail.store(true, Relaxed);
+    }
+
+    pub(super) fn log(&self, text: impl fmt::Display) {
+        if self.is_alive() {
+            self.state.log(self.machine.id, text);
+        }
+    }
+
+    fn step_workers(&self, is_urgent: bool) {
+        // A step may drop the last handle of another log, which steps that log's worker.
+        let mut workers = std::mem::take(&mut *lock(&self.workers));
+        workers.retain(|worker| !worker.step(is_urgent));
+        let mut added = lock(&self.workers);
+        workers.append(&mut added);
+        *added = workers;
+    }
+
+    /// Usually up to `usual`, and sometimes much longer, which reorders concurrent work.
+    fn latency(&self, usual: Duration, extra: Duration) -> Duration {
+        let outlier = if self.state.one_in(32) { 10 } else { 1 };
+        self.state.delay(usual * outlier + extra)
+    }
+}
+
+impl Simulated for Context {
+    fn now(&self) -> Instant {
+        self.state.now()
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        let correct = SystemTime::UNIX_EPOCH + START_OF_RUN + self.state.elapsed();
+        match lock(&self.machine.conditions).skew {
+            (by, true) => correct - by,
+            (by, false) => correct + by,
+        }
+    }
+
+    fn suspended(&self) -> Duration {
+        lock(&self.machine.conditions).suspended
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        self.state.fill_random(bytes);
+    }
+
+    fn blocking_latency(&self) -> Duration {
+        self.latency(TICK, lock(&self.machine.conditions).blocking_delay)
+    }
+
+    fn sync_latency(&self) -> Duration {
+        self.latency(2 * TICK, lock(&self.machine.conditions).sync_delay)
+    }
+
+    fn files(&self) -> Arc<dyn FileSystem> {
+        let this = self.this.upgrade().expect("a method runs on a live value");
+        Arc::new(SimulatedFiles(this))
+    }
+
+    fn add_worker(&self, worker: Arc<dyn Worker>) {
+        lock(&self.workers).push(worker);
+    }
+
+    fn flush_workers(&self) {
+        self.step_workers(true);
+    }
+}
+
+/// A running process. Dropping it is a crash.
+pub(super) struct Process {
+    pub(super) context: Arc<Context>,
+    /// None only while the process is dropped.
+    executor: Option<(LocalSet, Runtime)>,
+    main: JoinHandle<Result<(), String>>,
+    /// Time that the monotonic clock has to catch up on after a pause.
+    missed: Duration,
+}
+
+impl Process {
+    pub(super) fn start(context: Arc<Context>, main: Main) -> Result<Self, Failure> {
+        let mut builder = Builder::new_current_thread();
+        builder.enable_time().start_paused(true);
+        let observed = Arc::clone(&context);
+        builder.on_thread_start(move || observed.has_started_thread.store(true, Relaxed));
+        let local = seed_runtime(&mut builder, &context)?;
+        let runtime = builder.build()?;
+        Ok(Self {
+            main: local.spawn_local(main),
+            executor: Some((local, runtime)),
+            context,
+            missed: Duration::ZERO,
+        })
+    }
+
+    /// Runs the process for one tick. Returns the result of the main task once there is one.
+    pub(super) fn tick(&mut self) -> Result<Option<Result<(), String>>, Failure> {
+        let (context, machine) = (&self.context, self.context.machine.id);
+        {
+            let mut conditions = lock(&context.machine.conditions);
+            if conditions.pauses > 0 {
+                match conditions.is_suspended {
+                    true => conditions.suspended += TICK,
+                    false => self.missed += TICK,
+                }
+                return Ok(None);
+            }
+        }
+        let (local, runtime) = self.executor.as_ref().expect("the process is running");
+        let (missed, main) = (std::mem::take(&mut self.missed), &mut self.main);
+        let tick = async {
+            if !missed.is_zero() {
+                time::advance(missed).await;
+            }
+            context.step_workers(false);
+            time::sleep(TICK).await;
+            match main.is_finished() {
+                true => Some(main.await),
+                false => None,
+            }
+        };
+        context.polls.store(0, Relaxed);
+        let run = AssertUnwindSafe(|| local.block_on(runtime, tick));
+        let ran = platform::enter(Arc::clone(context) as _, || catch_unwind(run));
+        match ran.map(Option::transpose) {
+            _ if context.has_started_thread.load(Relaxed) => Err(Failure::Thread(machine)),
+            Ok(Ok(result)) => Ok(result),
+            // The code after a crash point sees errors that no real disk returns.
+            _ if !context.is_alive() => Ok(None),
+            _ if context.polls.load(Relaxed) > POLLS_PER_TICK_MAX => {
+                Err(Failure::Livelock(machine))
+            }
+            _ => {
+                let last_error = lock(&context.state.trace).last_errors.remove(&machine);
+                Err(Failure::Panic {
+                    machine,
+                    last_error: last_error.unwrap_or_else(|| "none".to_owned()),
+                })
+            }
+        }
+    }
+}
+
+/// Seeds tokio's random choices, and makes a panic in any task end the process.
+#[cfg(tokio_unstable)]
+fn seed_runtime(builder: &mut Builder, context: &Arc<Context>) -> Result<LocalSet, Failure> {
+    use tokio::runtime::{RngSeed, UnhandledPanic};
+    let seed = context.state.random(0..=u64::MAX).to_le_bytes();
+    builder.rng_seed(RngSeed::from_bytes(&seed));
+    builder.unhandled_panic(UnhandledPanic::ShutdownRuntime);
+    let context = Arc::clone(context);
+    builder.on_before_task_poll(move |_| {
+        let polls = context.polls.fetch_add(1, Relaxed);
+        assert!(polls < POLLS_PER_TICK_MAX, "the tasks never wait");
+    });
+    let mut local = LocalSet::new();
+    local.unhandled_panic(UnhandledPanic::ShutdownRuntime);
+    Ok(local)
+}
+
+#[cfg(not(tokio_unstable))]
+fn seed_runtime(_: &mut Builder, _: &Arc<Context>) -> Result<LocalSet, Failure> {
+    Err(Failure::Unseeded)
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let context = &self.context;
+        context.kill();
+        let executor = self.executor.take();
+        let drop_tasks = AssertUnwindSafe(|| {
+            if let Some((local, runtime)) = executor {
+                let entered = runtime.enter();
+                drop(local);
+                drop(entered);
+            }
+            // A worker refers to its process, so they would keep each other alive.
+            drop(std::mem::take(&mut *lock(&context.workers)));
+        });
+        let _ = platform::enter(Arc::clone(context) as _, || catch_unwind(drop_tasks));
+        lock(&context.state.network).close_all(context.id);
+        lock(&context.machine.disk).release_locks();
+    }
+}

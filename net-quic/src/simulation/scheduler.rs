@@ -1,0 +1,103 @@
+//! The main loop: advances virtual time, runs the processes, and restarts those that have exited.
+
+use super::{
+    Failure, Outcome, Simulation,
+    process::{Main, Process},
+    state::{State, lock},
+    trace::{self, Trace},
+    world::World,
+};
+use consensus_core::NodeId;
+use std::{collections::BTreeMap, env, io, path::Path, sync::Arc, time::Duration};
+use tempfile::TempDir;
+
+pub(super) const TEST_MACHINE: NodeId = NodeId(0);
+
+type Test = Box<dyn FnOnce(World) -> Main>;
+
+pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
+    let directory = temporary_directory();
+    let root = directory
+        .as_ref()
+        .map_or(Path::new("/nonexistent"), TempDir::path);
+    let trace = Trace::new(root, simulation.is_traced);
+    let state = Arc::new(State::new(simulation.seed, trace));
+    let world = World::new(Arc::clone(&state), root.to_owned());
+    let result = directory.map_err(Failure::Io).and_then(|_directory| {
+        let run = || run_processes(&world, &state, simulation.time_limit, test);
+        tracing::dispatcher::with_default(&trace::subscriber(), run)
+    });
+    let faults = world.finish();
+    let mut trace = lock(&state.trace);
+    Outcome {
+        result,
+        digest: trace.digest,
+        trace: trace.lines.take().unwrap_or_default(),
+        elapsed: state.elapsed(),
+        events: trace.events,
+        faults,
+    }
+}
+
+/// In memory where possible, because some code outside the node's hot path syncs real files.
+fn temporary_directory() -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("consensus-simulation-");
+    match env::var_os("TMPDIR") {
+        Some(_) => builder.tempdir(),
+        None => builder
+            .tempdir_in("/dev/shm")
+            .or_else(|_| builder.tempdir()),
+    }
+}
+
+fn run_processes(world: &World, state: &State, limit: Duration, test: Test) -> Result<(), Failure> {
+    let mut test = Process::start(world.new_context(TEST_MACHINE), test(world.clone()))?;
+    let mut processes = BTreeMap::new();
+    while state.elapsed() < limit {
+        lock(&state.network).deliver(state.elapsed());
+        if test.tick()?.is_some() {
+            return Ok(());
+        }
+        for (context, main) in world.take_starts() {
+            processes.insert(context.machine.id, Process::start(context, main)?);
+        }
+        let mut exited = Vec::new();
+        for (machine, process) in &mut processes {
+            let result = match process.context.is_alive() {
+                true => process.tick()?,
+                false => None,
+            };
+            if let Some(result) = &result {
+                check_exit(process, result)?;
+            }
+            if result.is_some() || !process.context.is_alive() {
+                exited.push(*machine);
+            }
+        }
+        for machine in exited {
+            drop(processes.remove(&machine));
+            world.exited(machine);
+        }
+        world.recover_disks()?;
+        state.advance();
+    }
+    Err(Failure::TimeLimit(limit))
+}
+
+/// Fails the run if a program has failed without a fault that explains it.
+fn check_exit(process: &Process, result: &Result<(), String>) -> Result<(), Failure> {
+    let context = &process.context;
+    let Err(error) = result else {
+        context.log("the process exits");
+        return Ok(());
+    };
+    context.log(format_args!("the process fails: {error}"));
+    if context.is_alive() && !context.may_fail() {
+        return Err(Failure::Exited {
+            machine: context.machine.id,
+            error: lock(&context.state.trace).without_root(error),
+        });
+    }
+    Ok(())
+}

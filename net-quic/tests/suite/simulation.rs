@@ -1,0 +1,230 @@
+//! The whole-node simulator itself: replay, its model of a disk, and the failures that it reports.
+
+use bytes::Bytes;
+use consensus_core::{
+    Index, NodeId, StateMachine,
+    fault::{Fault, Target},
+    kv::{self, store::KeyValue},
+    platform,
+    storage::{founding::Founding, wal::RealFileSystem},
+};
+use net_quic::simulation::{Failure, Outcome, Simulation, TestCluster, World};
+use net_quic::{ClusterDir, Role, node};
+use raft::Raft;
+use std::{any::Any, collections::BTreeSet, fs, future::pending, time::Duration};
+use tokio::time::sleep;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const MACHINE: NodeId = NodeId(1);
+
+fn writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
+    simulation.run(async |world| {
+        let cluster = TestCluster::start::<Raft, _>(&world, 3, |_, _| KeyValue::default());
+        let mut session = cluster.client().session(TIMEOUT).await.unwrap();
+        let write = async {
+            for value in 0..30 {
+                session.call(kv::put(b"key", &[value; 500])).await.unwrap();
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::join!(
+            write,
+            world.inject_random_faults(World::FAULTS, Duration::from_secs(2))
+        );
+        cluster.converge().await
+    })
+}
+
+#[test]
+fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
+    let traced = Simulation::new(1).traced(true);
+    let [first, second] = [(); 2].map(|()| writes_under_faults(&traced));
+    assert!(first.result.unwrap() > Index(30));
+    assert_eq!(first.trace, second.trace);
+    assert!(
+        first
+            .trace
+            .iter()
+            .any(|line| line.contains("this node leads"))
+    );
+    assert!(!first.faults.is_empty());
+    assert_eq!(first.digest, second.digest);
+    assert_eq!(
+        first.digest,
+        writes_under_faults(&Simulation::new(1)).digest
+    );
+    assert_ne!(
+        first.digest,
+        writes_under_faults(&Simulation::new(2)).digest
+    );
+}
+
+/// Writes two files, of which only `synced` is made durable. Then injects `fault` and returns both.
+fn files_after(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
+    Simulation::new(seed).check(async move |world| {
+        world.install(MACHINE, async |node| {
+            let (files, root) = (platform::files(), node.world().root());
+            let synced = files.create(&root.join("synced"))?;
+            synced.write_at(&[1; 1024], 0)?;
+            synced.sync()?;
+            files.sync_dir(root)?;
+            synced.write_at(&[2; 1024], 0)?;
+            files.create(&root.join("unsynced"))?.write_at(&[3], 0)?;
+            pending().await
+        });
+        sleep(Duration::from_millis(10)).await;
+        world.inject(&fault);
+        sleep(Duration::from_millis(10)).await;
+        ["synced", "unsynced"].map(|name| fs::read(world.root().join(name)).ok())
+    })
+}
+
+#[test]
+fn a_killed_process_keeps_its_unsynced_writes_and_a_power_loss_may_lose_any_of_them() {
+    let target = Target::Node(MACHINE);
+    assert_eq!(
+        files_after(1, Fault::Kill(target)),
+        [Some(vec![2; 1024]), Some(vec![3])]
+    );
+    assert_eq!(
+        files_after(1, Fault::Lost(target)),
+        [Some(vec![1; 1024]), None]
+    );
+    let (mut sectors, mut names) = (BTreeSet::new(), BTreeSet::new());
+    for seed in 0..60 {
+        let [synced, unsynced] = files_after(seed, Fault::Powerloss);
+        sectors.insert(synced.map(|bytes| (bytes[0], bytes[512])));
+        names.insert(unsynced);
+    }
+    assert_eq!(sectors, [(1, 1), (1, 2), (2, 1), (2, 2)].map(Some).into());
+    assert_eq!(names, [None, Some(vec![]), Some(vec![3])].into());
+}
+
+fn failure_of(program: impl AsyncFn() -> Result<(), &'static str> + 'static) -> Failure {
+    let simulation = Simulation::new(1).with_time_limit(Duration::from_secs(2));
+    let outcome = simulation.run(async move |world| {
+        world.install(MACHINE, async move |_| Ok(program().await?));
+        pending::<()>().await;
+    });
+    outcome.result.unwrap_err()
+}
+
+#[test]
+fn a_run_reports_why_it_cannot_continue() {
+    let failed = failure_of(async || Err("no reason"));
+    assert!(matches!(&failed, Failure::Exited { machine: MACHINE, error } if error == "no reason"));
+
+    let panicked = failure_of(async || {
+        tokio::spawn(async { panic!("in a detached task") });
+        pending().await
+    });
+    assert!(
+        matches!(
+            panicked,
+            Failure::Panic {
+                machine: MACHINE,
+                ..
+            }
+        ),
+        "{panicked}"
+    );
+
+    let threaded = failure_of(async || tokio::task::spawn_blocking(|| Ok(())).await.unwrap());
+    assert!(matches!(threaded, Failure::Thread(MACHINE)), "{threaded}");
+
+    let spinning = failure_of(async || {
+        let spin = async {
+            loop {
+                tokio::task::coop::consume_budget().await;
+                tokio::spawn(async {}).await.unwrap();
+            }
+        };
+        tokio::spawn(spin).await.unwrap()
+    });
+    assert!(matches!(spinning, Failure::Livelock(MACHINE)), "{spinning}");
+
+    let waiting = failure_of(async || pending().await);
+    assert!(matches!(waiting, Failure::TimeLimit(_)), "{waiting}");
+}
+
+struct PanicsAtCommand;
+
+impl StateMachine for PanicsAtCommand {
+    fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
+        panic!("a bug in the application")
+    }
+
+    type Snapshot = std::iter::Empty<Bytes>;
+
+    fn snapshot(&self) -> Self::Snapshot {
+        std::iter::empty()
+    }
+
+    fn restore(&mut self, _: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_panic_in_the_application_fails_the_run_with_its_message() {
+    let outcome = Simulation::new(1).run(async |world| {
+        let cluster = TestCluster::start::<Raft, _>(&world, 3, |_, _| PanicsAtCommand);
+        let mut session = cluster.client().session(TIMEOUT).await.unwrap();
+        let _ = session.call("command").await;
+        pending::<()>().await;
+    });
+    let failure = outcome.result.unwrap_err().to_string();
+    assert!(failure.contains("a bug in the application"), "{failure}");
+}
+
+#[test]
+fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
+    let run = |seed, is_host| {
+        Simulation::new(seed).traced(true).run(async move |world| {
+            let nodes = [NodeId(1), NodeId(2)];
+            let addresses = nodes.map(|node| world.address(node));
+            let dir =
+                ClusterDir::open_or_create(&world.root().join("cluster"), &addresses).unwrap();
+            let data = dir.data(MACHINE);
+            let mut disks = Vec::new();
+            for id in nodes {
+                // A bootstrap in which no operator names the disks.
+                let cluster = dir.identity(Role::Node(id)).unwrap().name().cluster;
+                fs::remove_dir_all(dir.data(id)).unwrap();
+                disks.push(node::init(&dir.data(id), cluster, id).unwrap());
+                let dir = dir.clone();
+                world.install(id, async move |_| {
+                    let _running: Box<dyn Any> = match is_host {
+                        true => Box::new(dir.start_host(dir.host_settings(id)?).await?),
+                        false => Box::new(dir.start::<Raft, _>(id, KeyValue::default()).await?),
+                    };
+                    pending().await
+                });
+                sleep(Duration::from_secs(1)).await;
+                world.inject(&Fault::Enospc(Target::Node(MACHINE)));
+            }
+            sleep(Duration::from_secs(2)).await;
+            world.heal();
+            sleep(Duration::from_secs(2)).await;
+            let saved_in = if is_host {
+                data.join("groups/met")
+            } else {
+                data
+            };
+            let saved = Founding::read(&RealFileSystem, &saved_in).unwrap().unwrap();
+            assert_eq!(saved.disks.get(&nodes[1]), Some(&disks[1]));
+        })
+    };
+    for is_host in [false, true] {
+        // Some seeds leave a little room on the full disk.
+        let failed_writes = (1..=6).filter(|seed| {
+            let outcome = run(*seed, is_host);
+            outcome.result.unwrap();
+            outcome
+                .trace
+                .iter()
+                .any(|line| line.contains("cannot save the peers' disk IDs"))
+        });
+        assert!(failed_writes.count() > 0);
+    }
+}
