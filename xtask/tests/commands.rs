@@ -19,6 +19,8 @@ mod leaders;
 mod measuring;
 #[path = "commands/studies.rs"]
 mod studies;
+#[path = "commands/whole_node.rs"]
+mod whole_node;
 
 fn xtask(words: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_xtask"))

@@ -37,6 +37,10 @@ pub(crate) struct SimFlags {
           value_parser = value::count::<u16>(1..=64))]
     pub(crate) shards: Option<u16>,
 
+    /// Simulate the whole production node instead of the protocol alone: runtime, log files, snapshot transfer, QUIC, TLS, sessions
+    /// and the operator's procedures
+    #[arg(long, conflicts_with_all = ["coordinator", "playground"])]
+    pub(crate) whole_node: bool,
     /// How many seeds, from `--first-seed` upwards
     #[arg(long, value_name = "N", default_value_t = 1000, conflicts_with = "seed",
           value_parser = value::count::<u64>(1..=u64::MAX))]

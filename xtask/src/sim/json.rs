@@ -35,6 +35,9 @@ pub(crate) struct Run {
     /// How many groups each node had; left out without `--groups`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) groups: Option<u16>,
+    /// Present with `--whole-node`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) whole_node: Option<WholeNode>,
     /// Whether the faults stay within the algorithm's assumptions.
     pub(crate) assumptions: Assumptions,
     /// How many seeds were run.
@@ -81,6 +84,16 @@ pub(crate) struct Violation {
     pub(crate) detail: String,
     /// The command that replays it.
     pub(crate) replay: String,
+}
+
+/// The figures of a run with `--whole-node`.
+#[derive(Clone, PartialEq, Serialize, Debug)]
+pub(crate) struct WholeNode {
+    pub(crate) simulated_seconds: f64,
+    /// Wall-clock time, with all threads.
+    pub(crate) real_seconds: f64,
+    /// A hash of the packets, file operations and logs of all seeds, in hexadecimal.
+    pub(crate) digest: String,
 }
 
 impl Violation {
@@ -164,6 +177,17 @@ impl fmt::Display for Run {
         let over = over.or(groups).unwrap_or_default();
         let name = crate::variant::name(&self.algorithm, &self.options);
         writeln!(f, "{name}{over}: {}", self.summary())?;
+        if let Some(WholeNode {
+            simulated_seconds,
+            real_seconds,
+            digest,
+        }) = &self.whole_node
+        {
+            writeln!(
+                f,
+                "  simulated  {simulated_seconds:.0} s in {real_seconds:.1} s, digest {digest}"
+            )?;
+        }
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
         let mut struck = self.faults.clone();
         struck.retain(|_, times| *times > 0);

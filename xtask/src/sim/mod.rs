@@ -2,6 +2,7 @@
 
 mod json;
 mod seeds;
+mod whole_node;
 
 use crate::{
     algorithms::{self, Catalogue},
@@ -21,19 +22,25 @@ use consensus_core::{
     Algorithm as _,
     fault::{FaultError, FaultKind},
     runtime::Runnable,
-    sim::{KINDS, Settings},
+    sim::{Chance, KINDS, Settings},
 };
-use json::{Assumptions, Run, Simulation};
+use json::{Assumptions, Run, Simulation, WholeNode};
 use seeds::Tally;
-use std::ops::Range;
+use std::{any::Any, ops::Range, rc::Rc, time::Duration};
 use twophase::TwoPhase;
+use whole_node::Launcher;
 
 /// The command.
 pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
+    let known = if flags.whole_node {
+        whole_node::kinds()
+    } else {
+        KINDS.to_vec()
+    };
     let settings = Settings {
         nodes: flags.nodes.map(usize::from),
         operations: flags.operations.into(),
-        faults: kinds(flags.faults.as_deref())?,
+        faults: kinds(flags.faults.as_deref(), known)?,
         trace: flags.trace,
         ..Settings::default()
     };
@@ -173,7 +180,7 @@ fn opening(flags: &SimFlags, all: &Simulation) -> anyhow::Result<Opening> {
     }
     words.push_str(&format!(" operations={}", flags.operations));
     if flags.faults.is_some() {
-        let faults = words_of(&kinds(flags.faults.as_deref())?);
+        let faults = words_of(&kinds(flags.faults.as_deref(), KINDS.to_vec())?);
         words.push_str(&format!(" faults={faults}"));
     }
     Ok(Opening::Seed {
@@ -183,26 +190,26 @@ fn opening(flags: &SimFlags, all: &Simulation) -> anyhow::Result<Opening> {
 }
 
 /// Reads `--faults`.
-fn kinds(list: Option<&str>) -> anyhow::Result<Vec<FaultKind>> {
+fn kinds(list: Option<&str>, known: Vec<FaultKind>) -> anyhow::Result<Vec<FaultKind>> {
     let Some(list) = list else {
-        return Ok(KINDS.to_vec());
+        return Ok(known);
     };
     if list.trim().eq_ignore_ascii_case("none") {
         return Ok(Vec::new());
     }
     let wrong = |why: String| refusal(format!("invalid --faults '{list}': {why}"));
     let kinds = FaultKind::list(list).map_err(|error| {
-        let words = KINDS.iter().map(|kind| kind.word());
+        let words = known.iter().map(|kind| kind.word());
         let meant = match &error {
             FaultError::UnknownKind(word) => algorithms::meant(word, words),
             _ => String::new(),
         };
         wrong(format!("{error}{meant}"))
     })?;
-    match kinds.iter().find(|kind| !KINDS.contains(kind)) {
+    match kinds.iter().find(|kind| !known.contains(kind)) {
         Some(kind) => Err(wrong(format!(
             "{kind} needs real processes; the simulator knows {}",
-            KINDS
+            known
                 .iter()
                 .map(|kind| kind.word())
                 .collect::<Vec<_>>()
@@ -243,6 +250,9 @@ impl One<'_> {
     /// The command that replays one seed exactly as it was run here.
     fn replay(&self, name: &str, faults: Option<&str>, seed: u64) -> String {
         let mut line = format!("cargo xtask sim --algorithm {name} --seed {seed}");
+        if self.flags.whole_node {
+            line.push_str(" --whole-node");
+        }
         if self.flags.coordinator == Coordinator::Replicated {
             line.push_str(" --coordinator replicated");
         }
@@ -300,7 +310,7 @@ impl One<'_> {
             |(outcome, operated)| {
                 tally.add_operated(operated);
                 if self.flags.trace {
-                    seeds::show_trace(&outcome, self.flags.json);
+                    seeds::show_trace(&outcome, &outcome.trace, self.flags.json);
                 }
                 tally.add(outcome);
                 progress.at(
@@ -309,20 +319,24 @@ impl One<'_> {
                 );
             },
         );
-        let mut run = tally.finish(name, assumptions, spent, |seed| {
+        let run = tally.finish(name, assumptions, spent, |seed| {
             self.replay(&title, faults, seed)
         });
-        (run.shards, run.groups) = (shards, groups);
-        run.options.clone_from(self.options);
-        progress.end(&run.summary());
-        if !self.flags.json {
-            crate::output::show!("{run}");
-        }
-        self.results.push(run);
+        self.report(run, progress);
     }
 
     /// An algorithm with known failures outside of its assumptions runs there too, unless `--faults` is given.
     fn simulate<A: Runnable>(&mut self) {
+        if self.flags.whole_node {
+            let (options, shards) = (self.options.clone(), self.flags.shards);
+            let adjust = move |drawn: &mut A::Options| {
+                adjust::<A>(&options, drawn);
+                set_shards(drawn, shards);
+            };
+            let launcher =
+                |nodes, rng: &mut _| whole_node::launcher::<A>(nodes, rng, adjust.clone());
+            return self.whole_node_seeds(A::NAME, &launcher);
+        }
         let settings = self.settings.clone();
         let mut options = A::Options::default();
         adjust::<A>(self.options, &mut options);
@@ -352,6 +366,81 @@ impl One<'_> {
     }
 }
 
+impl One<'_> {
+    /// Runs the seeds of `--whole-node`.
+    fn whole_node_seeds(
+        &mut self,
+        name: &str,
+        launcher: &(dyn Fn(u16, &mut Chance) -> Rc<dyn Launcher> + Sync),
+    ) {
+        let flags = self.flags;
+        let faults = flags.faults.as_ref().map(|_| self.settings.faults.clone());
+        let words = faults.as_deref().map(words_of);
+        let mut tally = Tally::default();
+        tally.ask_for(faults.as_deref().unwrap_or_default());
+        let settings = whole_node::Settings {
+            nodes: flags.nodes,
+            groups: flags.groups,
+            shards: flags.shards,
+            operations: flags.operations.into(),
+            faults,
+            trace: flags.trace,
+        };
+        let name = flags.shards.map_or(name, |_| TwoPhase::NAME);
+        let (title, seeds) = (variant::name(name, self.options), self.seeds());
+        let mut progress = Progress::new(&title, seeds.end - seeds.start, "seeds");
+        let (mut simulated, mut digest) = (Duration::ZERO, 0_u64);
+        let spent = seeds::each(
+            seeds,
+            |seed| whole_node::run(seed, &settings, launcher),
+            |result| {
+                if flags.trace {
+                    seeds::show_trace(&result.outcome, &result.trace, flags.json);
+                }
+                simulated += result.elapsed;
+                // A sum, because seeds finish in any order.
+                digest = digest.wrapping_add(result.outcome.trace_hash);
+                tally.add_procedures(result.procedures);
+                tally.add(result.outcome);
+                progress.at(
+                    tally.seeds,
+                    &format!("{} violations", tally.violations.len()),
+                );
+            },
+        );
+        let assumptions = match tally.expected.is_empty() {
+            true => Assumptions::Inside,
+            false => Assumptions::Outside,
+        };
+        let replay = |seed| self.replay(&title, words.as_deref(), seed);
+        let mut run = tally.finish(name, assumptions, spent, replay);
+        run.whole_node = Some(WholeNode {
+            simulated_seconds: simulated.as_secs_f64(),
+            real_seconds: spent.as_secs_f64(),
+            digest: format!("{digest:016x}"),
+        });
+        self.report(run, progress);
+    }
+
+    fn report(&mut self, mut run: Run, progress: Progress) {
+        (run.shards, run.groups) = (self.flags.shards, self.flags.groups);
+        run.options.clone_from(self.options);
+        progress.end(&run.summary());
+        if !self.flags.json {
+            crate::output::show!("{run}");
+        }
+        self.results.push(run);
+    }
+}
+
+/// Sets the number of shards if `options` are those of a sharded store.
+fn set_shards(options: &mut dyn Any, shards: Option<u16>) {
+    type ShardOptions = <OverShards as consensus_core::Algorithm>::Options;
+    if let Some((options, shards)) = options.downcast_mut::<ShardOptions>().zip(shards) {
+        options.shards = shards;
+    }
+}
+
 impl Visitor for One<'_> {
     fn visit<A: Runnable, L: Load<A>>(&mut self) {
         self.simulate::<A>();
@@ -370,22 +459,26 @@ fn adjust<A: Runnable>(options: &Options, to: &mut A::Options) {
 mod tests {
     use super::*;
 
+    fn kinds_of(list: Option<&str>) -> anyhow::Result<Vec<FaultKind>> {
+        kinds(list, KINDS.to_vec())
+    }
+
     #[test]
     fn a_list_of_faults_is_read_and_what_is_no_fault_named() {
-        assert_eq!(kinds(None).expect("all"), KINDS);
-        assert_eq!(kinds(Some("none")).expect("calm"), []);
+        assert_eq!(kinds_of(None).expect("all"), KINDS);
+        assert_eq!(kinds_of(Some("none")).expect("calm"), []);
         assert_eq!(
-            kinds(Some("drop,kill")).expect("two"),
+            kinds_of(Some("drop,kill")).expect("two"),
             [FaultKind::Drop, FaultKind::Kill]
         );
         for list in ["drop, kill", " Kill ,cut", "none"] {
-            let kinds = kinds(Some(list)).expect(list);
+            let kinds = kinds_of(Some(list)).expect(list);
             let words = words_of(&kinds);
             assert!(!words.contains(' '), "{words}");
-            assert_eq!(super::kinds(Some(&words)).expect("it reads back"), kinds);
+            assert_eq!(super::kinds_of(Some(&words)).expect("it reads back"), kinds);
         }
         for (list, why) in [("drop,melt", "melt"), ("badcert", "needs real processes")] {
-            let error = kinds(Some(list)).expect_err(list);
+            let error = kinds_of(Some(list)).expect_err(list);
             assert!(error.is::<crate::exit_status::Refusal>());
             assert!(error.to_string().contains(why), "{error}");
         }

@@ -30,7 +30,7 @@ pub(crate) fn each<T: Send>(
     // The simulator turns a panic of the protocol into a violation, which is reported in order; the hook
     // would print it in between.
     let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
+    std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     thread::scope(|scope| {
         for _ in 0..workers {
             let results = results.clone();
@@ -80,12 +80,12 @@ pub(crate) fn and_operated(
 }
 
 /// Prints every step of a run; on standard error when standard output is reserved for JSON.
-pub(crate) fn show_trace(outcome: &Outcome, json: bool) {
+pub(crate) fn show_trace(outcome: &Outcome, trace: &[impl std::fmt::Display], json: bool) {
     let mut text = format!(
         "seed {}, {} nodes, {}\n",
         outcome.seed, outcome.nodes, outcome.drawn
     );
-    for event in &outcome.trace {
+    for event in trace {
         text.push_str(&format!("{event}\n"));
     }
     if json {
@@ -134,7 +134,11 @@ impl Tally {
 
     /// Adds what the operator of one seed has done.
     pub(crate) fn add_operated(&mut self, operated: Option<Operated>) {
-        for (name, count) in operated.iter().flat_map(Operated::counts) {
+        self.add_procedures(operated.iter().flat_map(Operated::counts));
+    }
+
+    pub(crate) fn add_procedures(&mut self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
+        for (name, count) in counts {
             *self.operator.entry(name.to_owned()).or_default() += count;
         }
     }
@@ -159,6 +163,7 @@ impl Tally {
             options: Default::default(),
             shards: None,
             groups: None,
+            whole_node: None,
             assumptions,
             seeds: self.seeds,
             events: self.events,

@@ -1,0 +1,183 @@
+//! The checks at the end of a run: convergence, equal replicas, restore and recovery.
+
+use super::{
+    LIVENESS,
+    clients::{self, History},
+    cluster::{Cluster, setup_failed},
+    operator::{BackupFile, TakenBackup},
+    violation,
+};
+use bytes::Bytes;
+use consensus_core::{Contract, GroupId, NodeId, Time, Violation, Wire as _, kv};
+use net_quic::{Client, ClusterDir, explain, recovery::Survivor};
+use serde_json::Value;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until every member of every group has applied the same prefix of the log and knows the
+/// operator's membership, and compares their states.
+pub(super) async fn replicas_converge(cluster: &Cluster) -> Result<(), Violation> {
+    let (operator, members) = (cluster.operator()?, cluster.members());
+    let deadline = cluster.world.elapsed() + LIVENESS;
+    for group in cluster.groups() {
+        loop {
+            let mut views = Vec::new();
+            for node in &members {
+                views.push(view(&operator.group(group), *node).await);
+            }
+            let is_first = |view| view == &views[0];
+            if views[0]
+                .as_ref()
+                .is_ok_and(|(_, voters)| *voters == members)
+                && views.iter().all(is_first)
+            {
+                break;
+            }
+            if cluster.world.elapsed() >= deadline {
+                let detail =
+                    format!("group {group} of {members:?} reports (applied, voters) {views:?}");
+                return Err(violation("convergence", detail));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        cluster.count_check("convergence", 1);
+        let comparisons = cluster.replicas.compare(group, &members)?;
+        if comparisons > 0 {
+            cluster.count_check("equal_replicas", comparisons);
+        }
+    }
+    Ok(())
+}
+
+/// The applied index and the voters that a node reports.
+async fn view(group: &Client, node: NodeId) -> Result<(u64, Vec<NodeId>), String> {
+    let status = group.inspect(node, Duration::from_secs(2)).await;
+    let status = status.map_err(|error| error.to_string())?;
+    let status: Value = serde_json::from_str(&status).map_err(|error| error.to_string())?;
+    let applied = status["log"]["applied"].as_u64().ok_or("no log")?;
+    let voters = status["members"]["voters"].as_array().ok_or("no members")?;
+    let ids = voters.iter().filter_map(|voter| voter["node"].as_u64());
+    let mut voters: Vec<_> = ids.map(|id| NodeId(id as u16)).collect();
+    voters.sort_unstable();
+    Ok((applied, voters))
+}
+
+/// Restores `backup` into a new cluster. Its contents must be explainable as reads of the old
+/// cluster during the backup.
+pub(super) async fn backup_restores(
+    cluster: &Cluster,
+    history: &History,
+    backup: TakenBackup,
+) -> Result<(), Violation> {
+    let failed =
+        |error: &(dyn std::error::Error + 'static)| violation("backup_restores", explain(error));
+    let (restored, position) = match &backup.file {
+        BackupFile::Log(file) => {
+            let restored = cluster.successor(1, |dir, at| {
+                cluster
+                    .launcher
+                    .restore(file, dir, at)
+                    .map_err(|error| failed(&error))
+            })?;
+            (restored, Some(file.manifest().index.0))
+        }
+        BackupFile::Shards(file) => {
+            let empty = cluster.successor(1, |dir, at| {
+                ClusterDir::open_or_create(dir, at).map_err(setup_failed)
+            })?;
+            let operator = empty.operator()?;
+            let restored = timeout(LIVENESS, operator.restore_shards(file, |_| {})).await;
+            restored
+                .map_err(|error| failed(&error))?
+                .map_err(|error| failed(&error))?;
+            (empty, None)
+        }
+    };
+    let during = || backup.during;
+    compare(
+        &restored,
+        history,
+        backup.group,
+        position,
+        &during,
+        "backup_restores",
+    )
+    .await
+}
+
+/// Sometimes stops all nodes and recovers a new cluster from the best of their disks. It must hold
+/// every acknowledged write.
+pub(super) async fn cluster_recovers(
+    cluster: &Cluster,
+    history: &History,
+) -> Result<(), Violation> {
+    let is_single_log =
+        cluster.launcher.contract() == Contract::ReplicatedLog && cluster.hosted.is_none();
+    if !is_single_log || !cluster.one_in(3) {
+        return Ok(());
+    }
+    let began = history.now(cluster);
+    cluster.stop().await;
+    let failed = |error| violation("recovery_keeps_writes", explain(&error));
+    let read = |node| cluster.launcher.read_survivor(&cluster.dir.data(node));
+    let survivors: Result<Vec<_>, _> = cluster.members().into_iter().map(read).collect();
+    let mut survivors = survivors.map_err(failed)?;
+    Survivor::share_session_limit(&mut survivors);
+    let best = Survivor::best(&survivors)
+        .ok_or_else(|| violation("recovery_keeps_writes", "no survivor is the best"))?;
+    let recovered = cluster.successor(2, |dir, at| {
+        cluster.launcher.recover(best, dir, at).map_err(failed)
+    })?;
+    let during = || (began, history.now(cluster));
+    compare(
+        &recovered,
+        history,
+        GroupId(0),
+        None,
+        &during,
+        "recovery_keeps_writes",
+    )
+    .await
+}
+
+/// Adds the contents of `successor` to the history of `group` as reads `during` some time, checks
+/// the history again, and stops `successor`. `position` replaces the log index of the reads.
+async fn compare(
+    successor: &Cluster,
+    history: &History,
+    group: GroupId,
+    position: Option<u64>,
+    during: &dyn Fn() -> (Time, Time),
+    property: &'static str,
+) -> Result<(), Violation> {
+    let rename =
+        |broken: Violation| violation(property, format!("{}: {}", broken.property, broken.detail));
+    let client = successor.client()?;
+    let reads = history.workload(group).closing();
+    for read in reads {
+        let is_final = |answer: &_| history.workload(group).is_done(answer);
+        let result = clients::read_once(&client, None, &read, &is_final)
+            .await
+            .map_err(rename)?;
+        history.add_read(group, during(), read, at_position(result, position));
+    }
+    history.workload(group).judge().map_err(rename)?;
+    successor.count_check(property, 1);
+    successor.stop().await;
+    Ok(())
+}
+
+fn at_position(result: Bytes, position: Option<u64>) -> Bytes {
+    match (position, kv::Outcome::decode(result.clone())) {
+        (Some(position), Ok(kv::Outcome::Value { version, value, .. })) => {
+            kv::encode(&kv::Outcome::Value {
+                position,
+                version,
+                value,
+            })
+        }
+        _ => result,
+    }
+}

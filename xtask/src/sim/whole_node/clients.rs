@@ -1,0 +1,321 @@
+//! The clients of a run: real sessions whose calls and results are recorded for the checker.
+
+use super::{
+    LIVENESS,
+    cluster::{Cluster, setup_failed},
+    violation,
+};
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, Contract, GroupId, NodeId, Sequence, Time, Violation, kv,
+    service::{Answer, Refusal},
+    sim::{Chance, KeyValue, ListAppend, Transfers, Workload},
+};
+use futures_util::future::{join_all, try_join};
+use net_quic::{Client, HostAddress, Session, SessionError, SessionOptions};
+use std::{
+    cell::{Cell, RefCell, RefMut},
+    rc::Rc,
+    time::Duration,
+};
+use tokio::{
+    task::spawn_local,
+    time::{sleep, timeout},
+};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The checker's ID for the client that reads the final state or a restored one.
+const AUDITOR: u32 = 1000;
+
+/// The workload of each group, which generates operations and judges their results.
+pub(super) struct History {
+    workloads: Vec<RefCell<Box<dyn Workload>>>,
+    /// Virtual time has milliseconds. Counting events keeps those of one millisecond in order.
+    events: Cell<u64>,
+}
+
+impl History {
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        let mut rng = Chance::new(cluster.random(0..=u64::MAX), 0);
+        let mut draw = |_| -> Box<dyn Workload> {
+            match cluster.launcher.contract() {
+                _ if cluster.shards.is_some() => Box::new(ListAppend::default()),
+                Contract::AtomicCommit => Box::new(Transfers::draw(&cluster.members(), &mut rng)),
+                Contract::Register | Contract::ReplicatedLog => Box::new(KeyValue::draw(&mut rng)),
+            }
+        };
+        Self {
+            workloads: cluster
+                .groups()
+                .into_iter()
+                .map(|group| RefCell::new(draw(group)))
+                .collect(),
+            events: Cell::new(0),
+        }
+    }
+
+    pub(super) fn now(&self, cluster: &Cluster) -> Time {
+        self.events.set(self.events.get() + 1);
+        Time::from_nanos(cluster.world.elapsed().as_nanos() as u64 + self.events.get())
+    }
+
+    pub(super) fn workload(&self, group: GroupId) -> RefMut<'_, Box<dyn Workload>> {
+        self.workloads[group.0 as usize].borrow_mut()
+    }
+
+    /// Adds a read that took effect between two times.
+    pub(super) fn add_read(
+        &self,
+        group: GroupId,
+        during: (Time, Time),
+        read: Bytes,
+        result: Bytes,
+    ) {
+        let mut workload = self.workload(group);
+        workload.ask(AUDITOR, during.0, read);
+        workload.answered(AUDITOR, during.1, &Answer::Done(result));
+    }
+
+    /// Checks what the clients of all groups have seen.
+    pub(super) fn judge(&self, cluster: &Cluster) -> Result<(), Violation> {
+        for workload in &self.workloads {
+            for (property, count) in workload.borrow().judge()? {
+                cluster.count_check(property, count);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Sends about `operations` operations in `duration`.
+pub(super) async fn run(
+    cluster: &Rc<Cluster>,
+    history: &Rc<History>,
+    operations: u64,
+    duration: Duration,
+) -> Result<(), Violation> {
+    let end = cluster.world.elapsed() + duration;
+    let count = cluster.random(2..=6);
+    let (shared, mut tasks) = (cluster.client()?, Vec::new());
+    for id in 0..count as u32 {
+        let client = if cluster.one_in(2) {
+            shared.clone()
+        } else {
+            cluster.client()?
+        };
+        if cluster.one_in(3) {
+            for (node, address) in cluster.addresses() {
+                let name = format!("node-{}:{}", cluster.config(node).machine, address.port());
+                client.set_host(node, name.parse::<HostAddress>().map_err(setup_failed)?);
+            }
+        }
+        let group = cluster.pick(&cluster.groups());
+        let user = User {
+            cluster: Rc::clone(cluster),
+            history: Rc::clone(history),
+            client: client.group(group),
+            group,
+            id,
+        };
+        let think = duration.as_millis() as u64 * count / operations.max(1);
+        tasks.push(spawn_local(user.run(think, end)));
+    }
+    let users = async {
+        // A panic of a task has already ended the run.
+        join_all(tasks).await;
+        Ok(())
+    };
+    try_join(users, write_large_values(cluster, &shared, end))
+        .await
+        .map(drop)
+}
+
+/// Writes keys that the checker ignores, so that messages span packets, logs span segments and
+/// snapshots take time.
+async fn write_large_values(
+    cluster: &Cluster,
+    client: &Client,
+    end: Duration,
+) -> Result<(), Violation> {
+    if cluster.launcher.contract() != Contract::ReplicatedLog || cluster.one_in(2) {
+        return Ok(());
+    }
+    let pool = |group| client.group(group).session_pool(Duration::from_secs(2));
+    let pools: Vec<_> = cluster.groups().into_iter().map(pool).collect();
+    while cluster.world.elapsed() < end {
+        let key = format!("large {}", cluster.random(1..=8));
+        let value = vec![b'x'; 256 << cluster.random(0..=7)];
+        let pool = &pools[cluster.pick(&cluster.groups()).0 as usize];
+        let _ = pool.call(kv::put(key.as_bytes(), &value)).await;
+        sleep(Duration::from_millis(cluster.random(0..=400))).await;
+    }
+    Ok(())
+}
+
+struct User {
+    cluster: Rc<Cluster>,
+    history: Rc<History>,
+    client: Client,
+    group: GroupId,
+    id: u32,
+}
+
+impl User {
+    /// Sends operations with a mean pause of `think` milliseconds until `end`.
+    async fn run(self, think: u64, end: Duration) {
+        let (cluster, history) = (&self.cluster, &self.history);
+        let mut rng = Chance::new(cluster.random(0..=u64::MAX), 0);
+        let mut options = SessionOptions::new(Duration::from_millis(200 << rng.below(5)));
+        options.attempt = rng
+            .pick(&[None, None, Some(Duration::from_millis(50))])
+            .flatten();
+        let mut open: Option<Session> = None;
+        while cluster.world.elapsed() < end {
+            // Sometimes long enough for an idle group to quiesce.
+            let longest = if rng.one_in(1, 100) { 3000 } else { 2 * think };
+            sleep(Duration::from_millis(rng.within(0..=longest))).await;
+            let Some(session) = &mut open else {
+                open = self.client.session_with(options).await.ok();
+                continue;
+            };
+            let body = history
+                .workload(self.group)
+                .next(self.id, history.now(cluster), &mut rng);
+            let began = cluster.world.elapsed();
+            let result = self.call(session, body, &mut rng).await;
+            let took = cluster.world.elapsed() - began;
+            let mut tally = cluster.tally.borrow_mut();
+            let answer = match result {
+                Ok(result) => {
+                    tally.operations += 1;
+                    Answer::Done(result)
+                }
+                Err(error) => {
+                    cluster
+                        .world
+                        .note(format_args!("client {} after {took:?}: {error}", self.id));
+                    if matches!(error, SessionError::Refused(Refusal::SessionExpired)) {
+                        open = None;
+                    }
+                    tally.unknown += u64::from(error.is_unknown());
+                    if error.is_unknown() {
+                        Answer::Unknown
+                    } else {
+                        Answer::Refused(Refusal::Busy)
+                    }
+                }
+            };
+            history
+                .workload(self.group)
+                .answered(self.id, history.now(cluster), &answer);
+        }
+    }
+
+    /// Makes a call in one of the ways that applications do.
+    async fn call(
+        &self,
+        session: &mut Session,
+        body: Bytes,
+        rng: &mut Chance,
+    ) -> Result<Bytes, SessionError> {
+        let is_log = self.cluster.launcher.contract() == Contract::ReplicatedLog;
+        let is_read = matches!(kv::decode(body.clone()), Ok(kv::Operation::Get { .. }));
+        if is_log && is_read && rng.one_in(1, 2) {
+            return self.client.read(body, session.patience).await;
+        }
+        let call = session.call(body.clone());
+        let mut result = match rng.below(20) {
+            // A `select!` may drop the future of a call at any time, even before its first poll.
+            0 => {
+                drop(call);
+                Err(SessionError::Unknown)
+            }
+            1 => {
+                let within = Duration::from_millis(rng.within(1..=10));
+                timeout(within, call)
+                    .await
+                    .unwrap_or(Err(SessionError::Unknown))
+            }
+            _ => call.await,
+        };
+        while matches!(result, Err(SessionError::Unknown)) && rng.one_in(2, 3) {
+            result = session.repeat(body.clone()).await;
+        }
+        result
+    }
+}
+
+/// Reads everything that the workloads have written. This must succeed once the faults have ended.
+pub(super) async fn read_final_state(
+    cluster: &Cluster,
+    history: &History,
+) -> Result<(), Violation> {
+    let client = cluster.client()?;
+    let is_bank = cluster.launcher.contract() == Contract::AtomicCommit && cluster.shards.is_none();
+    for group in cluster.groups() {
+        let reads = history.workload(group).closing();
+        // Each participant of a transfer knows only its own accounts.
+        let nodes = match is_bank {
+            true => cluster.members().into_iter().map(Some).collect(),
+            false => vec![None],
+        };
+        for read in reads {
+            for node in &nodes {
+                let began = history.now(cluster);
+                let is_final = |answer: &Answer| history.workload(group).is_done(answer);
+                let result = read_once(&client.group(group), *node, &read, &is_final).await?;
+                history.add_read(group, (began, history.now(cluster)), read.clone(), result);
+                cluster.count_check("liveness", 1);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Repeats `read`, at `node` if one is given, until a result `is_final`.
+pub(super) async fn read_once(
+    client: &Client,
+    node: Option<NodeId>,
+    read: &Bytes,
+    is_final: &dyn Fn(&Answer) -> bool,
+) -> Result<Bytes, Violation> {
+    let within = Duration::from_secs(5);
+    let mut last = "none".to_owned();
+    let attempts = async {
+        for sequence in (1..).map(Sequence) {
+            let answer = match node {
+                Some(node) => {
+                    let call = client.call_at(
+                        node,
+                        ClientId(AUDITOR.into()),
+                        sequence,
+                        read.clone(),
+                        within,
+                    );
+                    call.await.map_err(|error| error.to_string())
+                }
+                None => {
+                    let call = async { client.session(within).await?.call(read.clone()).await };
+                    call.await
+                        .map(Answer::Done)
+                        .map_err(|error| error.to_string())
+                }
+            };
+            if let Ok(answer @ Answer::Done(result)) = &answer
+                && is_final(answer)
+            {
+                return Some(result.clone());
+            }
+            last = format!("{answer:?}");
+            sleep(RETRY_PAUSE).await;
+        }
+        None
+    };
+    let result = timeout(LIVENESS, attempts).await.ok().flatten();
+    result.ok_or_else(|| {
+        let detail =
+            format!("no read succeeds in {LIVENESS:?} without faults; last response: {last}");
+        violation("liveness", detail)
+    })
+}

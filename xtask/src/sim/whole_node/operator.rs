@@ -1,0 +1,350 @@
+//! The operator of a run: changes members, addresses and certificates, replaces disks and takes
+//! backups while the faults last.
+//!
+//! Any command may be interrupted. The operator then repeats it, and every procedure must complete
+//! once the faults have ended.
+
+use super::{
+    LIVENESS,
+    clients::History,
+    cluster::{Cluster, NodeConfig, Reload, setup_failed},
+    mistakes, violation,
+};
+use consensus_core::{
+    Contract, GroupId, Index, NodeId, Time, Violation,
+    fault::{BadCertificate, Fault, FaultKind, Part, Target},
+    platform,
+    runtime::{ManageError, Management},
+};
+use consensus_node::operate::every_group::{self, Change};
+use net_quic::{
+    Client, ClusterCa, HostAddress, Role,
+    backup::{Backup, BackupOptions, ShardBackup},
+    member,
+    node::{self, Joins},
+};
+use std::{fmt::Display, fs, rc::Rc, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// The timeout of one command.
+const COMMAND: Duration = Duration::from_secs(5);
+
+pub(super) enum BackupFile {
+    Log(Backup),
+    Shards(ShardBackup),
+}
+
+/// A backup, which holds the state of some moment while it was taken.
+pub(super) struct TakenBackup {
+    pub(super) group: GroupId,
+    pub(super) file: BackupFile,
+    pub(super) during: (Time, Time),
+}
+
+struct Operator<'a> {
+    cluster: &'a Rc<Cluster>,
+    history: &'a History,
+    /// When the faults end.
+    end: Duration,
+    newest_node: NodeId,
+    backup: Option<TakenBackup>,
+}
+
+/// Runs random procedures that cause faults of `kinds` for `duration`. Returns the last backup.
+pub(super) async fn run(
+    cluster: &Rc<Cluster>,
+    history: &History,
+    kinds: &[FaultKind],
+    duration: Duration,
+) -> Result<Option<TakenBackup>, Violation> {
+    let mut operator = Operator {
+        cluster,
+        history,
+        end: cluster.world.elapsed() + duration,
+        newest_node: NodeId(cluster.members().len() as u16),
+        backup: None,
+    };
+    loop {
+        sleep(Duration::from_millis(cluster.random(0..=2000))).await;
+        if cluster.world.elapsed() >= operator.end {
+            return Ok(operator.backup);
+        }
+        match kinds.is_empty() || cluster.one_in(5) {
+            true => operator.back_up().await?,
+            false => operator.cause(cluster.pick(kinds)).await?,
+        }
+    }
+}
+
+impl Operator<'_> {
+    async fn cause(&mut self, kind: FaultKind) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let (members, node) = (cluster.members(), cluster.pick(&cluster.members()));
+        let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
+        let may_change = cluster.has_logs() && cluster.launcher.has_majority_quorums();
+        let may_lose_one = may_change && members.len() >= 3;
+        let target = Target::Node(node);
+        let record = |fault| cluster.world.record_fault(&fault);
+        match kind {
+            FaultKind::Wipe if may_lose_one => {
+                record(Fault::Wipe(target));
+                self.replace_disk(node).await
+            }
+            FaultKind::Rot if may_lose_one => {
+                record(Fault::Rot(target, Part::Middle));
+                self.damage_disk(node).await
+            }
+            FaultKind::Readmit if is_log => {
+                record(Fault::Readmit(target));
+                self.change_address(node).await
+            }
+            FaultKind::Add if is_log && may_change && members.len() < 6 => {
+                self.newest_node.0 += 1;
+                record(Fault::Add(Target::Node(self.newest_node)));
+                self.add(self.newest_node).await
+            }
+            FaultKind::Remove if is_log && may_lose_one => {
+                record(Fault::Remove(target));
+                self.remove(node).await
+            }
+            FaultKind::Transfer if cluster.has_logs() => {
+                record(Fault::Transfer(target));
+                self.move_leadership(node).await
+            }
+            FaultKind::Badcert => {
+                record(Fault::Badcert(target, BadCertificate::Expired));
+                self.shorten_certificate(node)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Repeats `command`, with a new client each time, until it succeeds.
+    async fn persist<T, E: Display>(
+        &self,
+        name: &str,
+        command: impl AsyncFn(Client) -> Result<T, E>,
+    ) -> Result<T, Violation> {
+        let (cluster, world) = (self.cluster, &self.cluster.world);
+        let deadline = self.end.max(world.elapsed()) + LIVENESS;
+        loop {
+            let is_interrupted = world.elapsed() < self.end && cluster.one_in(4);
+            let within = match is_interrupted {
+                true => Duration::from_millis(cluster.random(1..=100)),
+                false => deadline.saturating_sub(world.elapsed()),
+            };
+            let error = match timeout(within, command(cluster.operator()?)).await {
+                Ok(Ok(value)) => return Ok(value),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "interrupted".to_owned(),
+            };
+            world.note(format_args!("operator: {name}: {error}"));
+            if world.elapsed() >= deadline {
+                let detail = format!("{name} still fails {LIVENESS:?} after the faults: {error}");
+                return Err(violation("operator_completes", detail));
+            }
+            sleep(Duration::from_millis(cluster.random(20..=500))).await;
+        }
+    }
+
+    /// Makes a membership change in every group, as `consensus-node members` does. Returns the
+    /// index of the last one.
+    async fn change(&self, name: &str, change: Change) -> Result<Index, Violation> {
+        let mut index = Index::ZERO;
+        for group in self.cluster.groups() {
+            let command = async |client| {
+                match every_group::ensure_in_each(&client, &[group], &change, COMMAND).await {
+                    // An interrupted attempt has already removed the node.
+                    Err(error)
+                        if matches!(change, Change::Remove(_))
+                            && every_group::answer(&error) == Some(ManageError::Impossible) =>
+                    {
+                        Ok(Index::ZERO)
+                    }
+                    changed => changed,
+                }
+            };
+            index = self.persist(name, command).await?;
+        }
+        Ok(index)
+    }
+
+    fn format(&self, node: NodeId) -> Result<consensus_core::DiskId, Violation> {
+        let dir = &self.cluster.dir;
+        let id = dir
+            .identity(Role::Operator)
+            .map_err(setup_failed)?
+            .name()
+            .cluster;
+        let data = dir.data(node);
+        if data.exists() {
+            fs::remove_dir_all(&data).map_err(setup_failed)?;
+        }
+        node::init(&data, id, node).map_err(setup_failed)
+    }
+
+    async fn replace_disk(&self, node: NodeId) -> Result<(), Violation> {
+        let (cluster, world) = (self.cluster, &self.cluster.world);
+        let mut config = cluster.config(node);
+        world.crash(config.machine).await;
+        if cluster.one_in(3) {
+            world.note("operator: starts the blank disk without a readmission, by mistake");
+            self.format(node)?;
+            self.run_with_bad_disk(node).await;
+        }
+        let new = member(node, self.format(node)?, config.address);
+        let index = self.change("readmit", Change::Readmit(new)).await?;
+        let is_initial = cluster.initial_members.contains(&node) && cluster.hosted.is_none();
+        config.joins = if is_initial {
+            Joins::Again(index)
+        } else {
+            Joins::New
+        };
+        cluster.install(node, config);
+        self.change("promote", Change::Promote(node)).await?;
+        cluster.count_procedure("rejoin");
+        Ok(())
+    }
+
+    /// Flips a bit in a file of a stopped node, lets the node run or fail for a while, and then
+    /// replaces its disk.
+    async fn damage_disk(&self, node: NodeId) -> Result<(), Violation> {
+        let (cluster, world) = (self.cluster, &self.cluster.world);
+        let machine = cluster.config(node).machine;
+        world.stop(machine).await;
+        mistakes::flip_bit(cluster, &cluster.dir.data(node)).map_err(setup_failed)?;
+        self.run_with_bad_disk(node).await;
+        self.replace_disk(node).await
+    }
+
+    async fn run_with_bad_disk(&self, node: NodeId) {
+        let (cluster, machine) = (self.cluster, self.cluster.config(node).machine);
+        cluster.bad_disk.set(Some(node));
+        cluster.world.start(machine);
+        sleep(Duration::from_millis(cluster.random(100..=3000))).await;
+        cluster.world.crash(machine).await;
+        cluster.bad_disk.set(None);
+    }
+
+    async fn add(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
+        let file = |extension| cluster.path.join(format!("node-{node}.{extension}"));
+        let identity = authority.issue(Role::Node(node)).map_err(setup_failed)?;
+        identity
+            .save(&file("pem"), &file("key"))
+            .map_err(setup_failed)?;
+        let (disk, address) = (self.format(node)?, cluster.world.address(node));
+        cluster.install(
+            node,
+            NodeConfig {
+                machine: node,
+                address,
+                joins: Joins::New,
+            },
+        );
+        let new = member(node, disk, address);
+        self.change("add", Change::Add(new)).await?;
+        self.change("promote", Change::Promote(node)).await?;
+        cluster.count_procedure("add");
+        Ok(())
+    }
+
+    async fn remove(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        self.change("remove", Change::Remove(node)).await?;
+        // A removed node that keeps running must not disturb the others.
+        sleep(Duration::from_millis(cluster.random(0..=1000))).await;
+        cluster.world.crash(cluster.config(node).machine).await;
+        cluster.nodes.borrow_mut().remove(&node);
+        cluster.count_procedure("remove");
+        Ok(())
+    }
+
+    async fn change_address(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let mut config = cluster.config(node);
+        cluster.world.stop(config.machine).await;
+        config.address.set_port(config.address.port() + 1);
+        cluster.install(node, config);
+        for member in cluster.members() {
+            cluster.reload(member, Reload::Addresses);
+        }
+        let address = HostAddress::try_from(config.address).map_err(setup_failed)?;
+        self.change("move", Change::Move(node, address)).await?;
+        cluster.count_procedure("move");
+        Ok(())
+    }
+
+    async fn move_leadership(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let group = cluster.pick(&cluster.groups());
+        match cluster.random(0..=3) {
+            0 => {
+                let prefer = |member| cluster.reload(member, Reload::PreferredLeader(node));
+                cluster.members().into_iter().for_each(prefer);
+            }
+            1 if cluster.hosted.is_some() => {
+                let after = Duration::from_millis(50 << cluster.random(0..=7));
+                cluster.reload(node, Reload::RestartGroup(group, after));
+            }
+            _ => {
+                let group = cluster.operator()?.group(group);
+                if group.transfer_leadership(Some(node), COMMAND).await.is_ok() {
+                    cluster.count_procedure("transfer");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives `node` a certificate that expires within seconds. The node must return to the one in
+    /// its directory by itself.
+    fn shorten_certificate(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let (now, validity) = (
+            platform::wall_clock(),
+            Duration::from_secs(cluster.random(1..=3)),
+        );
+        let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
+        let issued = authority.issue_between(
+            Role::Node(node),
+            now - Duration::from_secs(3600),
+            now + validity,
+        );
+        cluster.reload(node, Reload::Certificate(issued.map_err(setup_failed)?));
+        Ok(())
+    }
+
+    async fn back_up(&mut self) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        if !cluster.has_logs() {
+            return Ok(());
+        }
+        let group = cluster.pick(&cluster.groups());
+        let name = format!("backup-{}", cluster.world.elapsed().as_millis());
+        let (path, mut options) = (cluster.world.root().join(name), BackupOptions::default());
+        options.bytes_per_second = cluster.pick(&[64 << 10, options.bytes_per_second]);
+        let began = self.history.now(cluster);
+        let command = async |client: Client| match cluster.shards {
+            Some(_) => client
+                .backup_shards(&path, &options)
+                .await
+                .map(BackupFile::Shards),
+            None => client
+                .group(group)
+                .backup(&path, &options)
+                .await
+                .map(BackupFile::Log),
+        };
+        let file = self.persist("backup", command).await?;
+        let during = (began, self.history.now(cluster));
+        self.backup = Some(TakenBackup {
+            group,
+            file,
+            during,
+        });
+        cluster.count_procedure("backup");
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! `sim --whole-node` for every kind of node.
+
+use super::{text, xtask};
+use serde_json::Value;
+
+/// The runs of a command that finds no violation.
+fn runs(flags: &str) -> Vec<Value> {
+    let line = format!("sim --whole-node --operations 100 --json {flags}");
+    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    json["runs"].as_array().expect("a list").clone()
+}
+
+#[test]
+fn every_kind_of_node_passes_and_replays_in_another_process() {
+    for (flags, property) in [
+        ("--algorithm paxos", "linearizability"),
+        ("--algorithm raft,multipaxos", "backup_restores"),
+        ("--algorithm raft,multipaxos --groups 3", "equal_replicas"),
+        ("--algorithm twophase,threephase", "exactly_once"),
+        ("--algorithm twophase --shards 3", "strict_serializability"),
+    ] {
+        let flags = format!("{flags} --seeds 6");
+        for (first, second) in runs(&flags).iter().zip(runs(&flags)) {
+            assert!(first["checks"][property].as_u64() > Some(0), "{first}");
+            let digest = &first["whole_node"]["digest"];
+            assert!(digest.is_string(), "{first}");
+            assert_eq!(*digest, second["whole_node"]["digest"], "{flags}");
+        }
+    }
+}
+
+#[test]
+fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
+    let line = "sim --whole-node --algorithm raft --seed 1 --faults kill --operations 100 --trace";
+    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let trace = text(&output.stdout);
+    assert!(output.status.success(), "{trace}");
+    assert!(
+        trace.contains("fault: kill:") && trace.contains("INFO this node leads"),
+        "{trace}"
+    );
+}
