@@ -9,7 +9,7 @@ fn main() {
     if !matches!(env::var("OPT_LEVEL").as_deref(), Ok("2" | "3")) {
         println!("cargo::rustc-cfg=shares_generics");
     }
-    // Cargo has no variable for it, but the profile names the folder: `…/PROFILE/build/…`.
+    // Cargo has no variable for it, but the profile names the directory: `…/PROFILE/build/…`.
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     let names: Vec<_> = out.iter().map(|name| name.to_string_lossy()).collect();
     let build = names.iter().rposition(|name| name == "build");

@@ -1,9 +1,10 @@
 //! Durable appends: the write-ahead log, compared with the bare disk under it and with no disk at all.
 //!
-//! One iteration appends B records of 256 bytes in one batch, as a driver does after a step, and waits until
-//! all of them are durable. `raw` writes the same bytes with one write and one `fdatasync` to a growing file:
-//! the best that the disk can do without preallocation. `group` only waits for the batch before, so that one is
-//! always under way: its time is the inverse of a rate, and no wait of a client.
+//! One iteration appends B records of 256 bytes in one batch, as a driver does after a step, and
+//! waits until all are durable. `raw` writes the same bytes to a growing file with one write and
+//! one `fdatasync`, the best that the disk can do without preallocation. `group` waits only for the
+//! previous batch, so that one is always in flight; its time is the inverse of a rate, not a
+//! client's latency.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use consensus_core::{
@@ -43,8 +44,8 @@ impl Completion for Told {
     }
 }
 
-/// A new folder on the disk that holds the build.
-fn folder(name: &str) -> PathBuf {
+/// A new directory on the disk that holds the build.
+fn directory(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
         .join("bench-storage")
         .join(format!("{name}-{}", std::process::id()));
@@ -53,7 +54,7 @@ fn folder(name: &str) -> PathBuf {
     path
 }
 
-/// A disk, and the folder of its log.
+/// A disk, and the directory of its log.
 struct Log<D> {
     disk: D,
     told: Receiver<Lsn>,
@@ -114,7 +115,7 @@ fn appends(c: &mut Criterion) {
                 b.iter(|| log.round(batch, 0));
             });
         }
-        let path = folder("raw");
+        let path = directory("raw");
         let mut file = File::create(&path).unwrap();
         let bytes = PAYLOAD.repeat(batch as usize);
         group.bench_function(format!("raw/batch{batch}"), |b| {
@@ -126,7 +127,7 @@ fn appends(c: &mut Criterion) {
         drop(file);
         std::fs::remove_file(path).unwrap();
         for (name, behind) in [("wal", 0), ("group", batch)] {
-            let path = folder(name);
+            let path = directory(name);
             format(&path, WHO).unwrap();
             let (sender, told) = channel();
             let opened = Wal::open(&path, WHO, Options::default(), Told(sender)).unwrap();

@@ -81,7 +81,7 @@ impl Gateway for Echo {
 type Run<'a> = Pin<Box<dyn Future<Output = Duration> + Send + 'a>>;
 
 struct Pair {
-    /// Kept so that their tasks go on.
+    /// Kept so that their tasks keep running.
     _endpoints: [Endpoint; 2],
     peers: Peers<Message>,
     arrived: Counting,

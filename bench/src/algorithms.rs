@@ -118,8 +118,9 @@ pub fn placed<R: Registry>(
     placed_with::<R>(name, coordinator, participants, choices, visitor)
 }
 
-/// Visits the algorithm that `R` calls `name`, with `coordinator` beside `participants`, which are numbered from
-/// 1; false when there is none, or when its coordinator cannot be there.
+/// Visits the algorithm that `R` calls `name`, with `participants` nodes numbered from 1 and the
+/// coordinator placed as given. Returns false if there is no such algorithm, or it does not support
+/// that placement.
 pub fn placed_with<R: Registry>(
     name: &str,
     coordinator: Coordinator,
@@ -198,7 +199,7 @@ mod tests {
         assert_eq!(count.0, 4);
     }
 
-    /// Plain two-phase commit would be founded in their place.
+    /// Otherwise plain two-phase commit would be started instead.
     #[test]
     fn shards_have_no_coordinator_elsewhere() {
         struct Names(Vec<&'static str>);

@@ -1,5 +1,5 @@
-//! The cost sheet: what one commit costs when nothing fails and no other is under way, and how many nodes may
-//! be gone. Everything is counted in virtual time.
+//! The cost sheet: the cost of one commit without failures or concurrency, and the number of
+//! failures tolerated. Everything is measured in virtual time.
 
 use crate::{
     algorithms::{Registry, Visitor},
@@ -14,8 +14,8 @@ use twophase::TwoPhase;
 
 /// The sizes of clusters that are shown.
 pub const NODES: [u16; 3] = [3, 5, 7];
-/// A disk write so short that it changes no order. What it adds to the latency gives the number of writes in
-/// sequence.
+/// A sync time too short to reorder any events. Its contribution to the latency reveals the number
+/// of sequential writes.
 pub(crate) const SYNC: Duration = Duration::from_micros(1);
 /// Number of commits that are measured. The cheapest one counts, so that no heartbeat is included.
 const TRIES: usize = 8;
@@ -23,9 +23,9 @@ const TRIES: usize = 8;
 /// One commit of 64 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Cost {
-    /// One-way message delays until the client has its answer.
+    /// One-way message delays until the client has its response.
     pub delays: u64,
-    /// Forced writes that have to follow one another until then.
+    /// Sequential forced writes until then.
     pub sequential_writes: u64,
     /// Messages until all nodes know the outcome and no work is left. Messages that a node sends to itself
     /// are free.
@@ -37,7 +37,7 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// Of a commit that was answered after `latency`, with disks that take [`SYNC`].
+    /// The cost of a commit that completed after `latency`, with disks that take [`SYNC`].
     pub(crate) fn of(latency: Duration, counts: Counts) -> Self {
         let latency = latency.as_nanos();
         Self {
@@ -53,7 +53,7 @@ impl Cost {
 /// The cost of one commit of `A` with `nodes` nodes.
 ///
 /// # Errors
-/// When the options do not fit, or an invariant breaks.
+/// If the options are invalid, or an invariant is violated.
 pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<Cost, String> {
     let mut cluster = VirtualTime::<A, L>::with_disks(nodes, options, SYNC)?;
     let bills = (0..TRIES).map(|_| cluster.bill());
@@ -95,7 +95,7 @@ pub struct Row {
     pub nodes: u16,
     /// What a commit costs.
     pub cost: Cost,
-    /// How many of the nodes may be gone for good while commits go on: [`crashes::survived`].
+    /// How many nodes may fail permanently while commits continue: [`crashes::survived`].
     pub survived: u16,
 }
 

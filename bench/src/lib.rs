@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`workload`], [`zipf`] | which operations clients send and when, from one seed |
 //! | [`algorithms`] | the list of all algorithms |
-//! | [`app`] | operations and answers, by contract |
+//! | [`app`] | operations and responses, by contract |
 //! | [`recorder`] | results of all operations: latency from the intended start, throughput, timeline |
 //! | [`report`] | `report.json`, its schema |
 //! | [`baseline`] | baselines to compare them with |

@@ -41,7 +41,7 @@ pub fn simulate_adjusted<A: Runnable>(
     sim::run_with::<A>(seed, settings, adjust, None)
 }
 
-/// One seed of transactions over so many replicated shards.
+/// Simulates one seed of transactions over `shards` replicated shards.
 #[must_use]
 pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim::Outcome {
     let workload = Box::new(sim::ListAppend::default());
@@ -49,8 +49,8 @@ pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim:
     sim::run_with::<OverShards>(seed, settings, &adjust, Some(workload))
 }
 
-/// As [`simulate_adjusted`], with an operator: see [`sim::run_with_operator`]. None for an algorithm
-/// that is no replicated log with [rosters](consensus_core::Algorithm::HAS_ROSTERS).
+/// As [`simulate_adjusted`], with an operator: see [`sim::run_with_operator`]. `None` unless the
+/// algorithm is a replicated log with [rosters](consensus_core::Algorithm::HAS_ROSTERS).
 #[inline(never)]
 pub fn simulate_operated<A: Runnable>(
     seed: u64,
@@ -113,7 +113,7 @@ mod instances {
         }
     }
 
-    /// Names them all. Never called.
+    /// References every instance. Never called.
     pub fn compile() {
         // Above `opt-level = 1` no other crate could link them: see `build.rs`.
         if const { cfg!(shares_generics) } {

@@ -1,11 +1,11 @@
 //! Recorder of a run's operations: latencies, outcomes, throughput, timeline.
 //!
-//! *Response time* counts from the moment at which an operation was meant to start, so that a system that
-//! stalls its clients cannot hide it (the coordinated omission of \[Tene15\]). *Service time*, from the
-//! moment at which it was really sent, is reported beside it. The run's operations are those whose intended
-//! start lies within the measured time. The run waits for all of them; an operation without an answer counts
-//! with the time-out. Moments are durations since the start of the run, warm-up included, so that virtual
-//! time works as well as a clock.
+//! *Response time* is measured from an operation's intended start, so that a system that stalls its
+//! clients cannot hide that (the coordinated omission of \[Tene15\]). *Service time*, measured from
+//! when it was actually sent, is reported too. A run's operations are those whose intended start is
+//! within the measurement window. The run waits for all of them, and an operation without a
+//! response counts as taking the timeout. Times are durations since the start of the run, including
+//! the warm-up, so virtual time works as well as a clock.
 
 pub(crate) mod breakdown;
 mod histogram;
@@ -17,17 +17,17 @@ use std::time::Duration;
 /// Which part of a run is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
-    /// From the start of the run; not measured.
+    /// The unmeasured time at the start of the run.
     pub warmup: Duration,
-    /// After the warm-up.
+    /// The measured time after the warm-up.
     pub measured: Duration,
-    /// When a client gives up an operation, from its intended start.
+    /// The client timeout, counted from an operation's intended start.
     pub timeout: Duration,
 }
 
 impl Window {
-    /// When measuring ends, from the start of the run. Clients issue nothing after this and wait for the
-    /// operations that are under way.
+    /// When measurement ends, from the start of the run. After this, clients issue nothing and wait
+    /// for the operations in flight.
     #[must_use]
     pub fn end(&self) -> Duration {
         self.warmup + self.measured
@@ -45,24 +45,24 @@ impl Window {
 /// Whether an operation may change anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// It may not.
+    /// Read-only.
     Read,
-    /// It may.
+    /// May change the state.
     Write,
 }
 
 /// What a client knows of the operation's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Carried out.
+    /// Executed.
     Done,
-    /// Certainly not carried out: refused, or an error.
+    /// Certainly not executed: rejected, or an error.
     Failed,
-    /// Certainly not carried out: rolled back by a lock policy or a no vote.
+    /// Certainly not executed: rolled back by a lock policy or a no vote.
     Aborted,
-    /// Given up after the time-out; perhaps carried out.
+    /// Timed out; possibly executed.
     Timeout,
-    /// The answer says that the outcome is unknown, or the connection broke. Counts as a time-out.
+    /// The response says that the outcome is unknown, or the connection broke. Counts as a timeout.
     Unknown,
 }
 
@@ -74,7 +74,7 @@ pub struct Sample {
     pub intended: Duration,
     /// When it was really sent.
     pub started: Duration,
-    /// When the answer arrived, or the client gave up.
+    /// When the response arrived, or the client gave up.
     pub ended: Duration,
     /// Whether it may change anything.
     pub kind: Kind,
@@ -96,9 +96,10 @@ pub struct Recorder {
     counts: Counts,
     /// Operations that ended within the window, by outcome.
     ended: Counts,
-    /// Ends minus intended starts, each clamped to the window. Once all operations have ended, this is the
-    /// integral of the number of operations under way, as the issuing side counts them.
-    under_way_ns: i128,
+    /// The sum of end minus intended start, each clamped to the window. Once all operations have
+    /// ended, this is the integral of the number of operations in flight, as the issuing side
+    /// counts them.
+    in_flight_ns: i128,
     /// The same integral from the recorded samples alone.
     occupied_ns: u128,
 }
@@ -116,9 +117,9 @@ pub struct Counts {
     pub issued: u64,
     /// Ended in any way, in the whole run.
     pub answered: u64,
-    /// Carried out.
+    /// Executed.
     pub done: u64,
-    /// Certainly not carried out.
+    /// Certainly not executed.
     pub failed: u64,
     /// Rolled back.
     pub aborted: u64,
@@ -161,8 +162,8 @@ pub struct Measured {
     pub throughput_ops: f64,
     /// Ended in any way within the measured time, per second.
     pub completions_ops: f64,
-    /// Response time: of done operations, and of those that were given up after the time-out or have an unknown
-    /// outcome. These count with at least the time-out.
+    /// Response time of completed operations, and of those that timed out or have an unknown
+    /// outcome. The latter count as at least the timeout.
     pub latency: Latency,
     /// Service time of the same operations.
     pub service: Latency,
@@ -177,7 +178,7 @@ pub struct Measured {
     pub late: Option<Latency>,
     /// One point per measured second, by the second in which operations ended.
     pub timeline: Vec<TimelinePoint>,
-    /// Mean number of operations under way as the issuing side counted them.
+    /// Mean number of operations in flight, as the issuing side counted them.
     pub in_flight: f64,
     /// The completion rate times the mean response time, from the recorded operations. Of an operation that
     /// straddles an edge of the measured time, the part within counts. By Little's law it equals
@@ -206,7 +207,7 @@ impl Recorder {
                 .collect(),
             counts: Counts::default(),
             ended: Counts::default(),
-            under_way_ns: 0,
+            in_flight_ns: 0,
             occupied_ns: 0,
         }
     }
@@ -221,9 +222,9 @@ impl Recorder {
     /// in this recorder or in another that is merged with it.
     pub fn issue(&mut self, intended: Duration) {
         self.counts.issued += 1;
-        // It counts as under way until it ends, so a lost operation counts to the end.
+        // Count it as in flight until the end of the window; `record` subtracts the rest.
         let remaining = self.window.measured - self.window.clamp(intended);
-        self.under_way_ns += remaining.as_nanos() as i128;
+        self.in_flight_ns += remaining.as_nanos() as i128;
     }
 
     /// A client was free at the moment `intended`, and sent its operation later by `by`.
@@ -240,7 +241,7 @@ impl Recorder {
             self.window.clamp(sample.ended),
         );
         self.counts.answered += 1;
-        self.under_way_ns -= (self.window.measured - end).as_nanos() as i128;
+        self.in_flight_ns -= (self.window.measured - end).as_nanos() as i128;
         self.occupied_ns += end.saturating_sub(begin).as_nanos();
         let given_up = self.was_given_up(sample);
         let in_latency = given_up || sample.outcome == Outcome::Done;
@@ -273,8 +274,8 @@ impl Recorder {
         (counts && self.window.contains(sample.intended)).then(|| self.times_of(sample, given_up).0)
     }
 
-    /// Whether a client waited in vain. An operation that nodes refused until its time was up is no faster than one
-    /// that they did not answer.
+    /// Whether a client waited in vain. An operation that was rejected until its timeout is no
+    /// faster than one that got no response.
     fn was_given_up(&self, sample: &Sample) -> bool {
         match sample.outcome {
             Outcome::Timeout | Outcome::Unknown => true,
@@ -283,7 +284,7 @@ impl Recorder {
         }
     }
 
-    /// Response and service time; of an operation that was given up at least the time-out.
+    /// Response and service time; at least the timeout for an operation that was given up.
     fn times_of(&self, sample: &Sample, given_up: bool) -> (Duration, Duration) {
         let response = sample.ended.saturating_sub(sample.intended);
         let service = sample.ended.saturating_sub(sample.started);
@@ -311,7 +312,7 @@ impl Recorder {
         }
         self.counts.merge(&other.counts);
         self.ended.merge(&other.ended);
-        self.under_way_ns += other.under_way_ns;
+        self.in_flight_ns += other.in_flight_ns;
         self.occupied_ns += other.occupied_ns;
     }
 
@@ -332,7 +333,7 @@ impl Recorder {
             late: self.late.latency(),
             histogram: self.response.encode(),
             timeline: self.timeline(),
-            in_flight: self.under_way_ns as f64 / measured_ns,
+            in_flight: self.in_flight_ns as f64 / measured_ns,
             rate_times_latency: self.occupied_ns as f64 / measured_ns,
         }
     }

@@ -76,7 +76,7 @@ pub fn ratio(samples: &[f64], base: &[f64], confidence: f64, seed: u64) -> Optio
     ratio_of(median_in_place, samples, base, confidence, seed)
 }
 
-/// The same of means: for figures that add up, of which a few may be zero.
+/// Like [`ratio`], for means. Suits additive figures of which a few may be zero.
 ///
 /// # Panics
 /// When `confidence` does not lie between 0 and 1.
@@ -115,7 +115,7 @@ fn ratio_of(
                     resample.middle(middle, samples),
                     resample.middle(middle, base),
                 );
-                // Neither came to an end, such as two outages: that is no difference.
+                // Both are infinite, such as two outages that never ended, which is no difference.
                 if of.is_infinite() && to.is_infinite() {
                     1.0
                 } else {

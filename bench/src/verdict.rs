@@ -13,7 +13,7 @@ use crate::{
 const LITTLE: f64 = 0.05;
 /// An open loop must reach its rate within this share.
 const RATE: f64 = 0.02;
-/// An open loop may give up this share of its operations.
+/// The fraction of its operations that an open loop may give up.
 const GIVEN_UP: f64 = 0.02;
 /// Clients may cause this share of the 99th percentile that is reported for the system.
 const STARVED: f64 = 0.5;
@@ -23,8 +23,8 @@ const STARVED_US: u64 = 1_000;
 /// What is known of a run besides its latencies.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Evidence {
-    /// Mean number of operations under way, as the issuing side counts them: in a closed loop the number of
-    /// clients.
+    /// Mean number of operations in flight, as the issuing side counts them. In a closed loop it is
+    /// the number of clients.
     pub in_flight: f64,
     /// Completion rate times mean response time, from the recorded operations.
     pub rate_times_latency: f64,
@@ -77,7 +77,7 @@ pub fn judge(evidence: &Evidence) -> Verdict {
     Verdict { valid, reasons }
 }
 
-/// Why a run without a done operation measures nothing; none when there was one.
+/// Reports a run in which no operation completed.
 #[must_use]
 pub fn nothing_done(counts: &Counts) -> Option<String> {
     let Counts {
@@ -95,8 +95,8 @@ pub fn nothing_done(counts: &Counts) -> Option<String> {
     })
 }
 
-/// Why an open loop without faults measured an overloaded system; none when nearly every operation was answered.
-/// Operations that time out end as fast as they are asked for, so the rate alone does not show it.
+/// Reports an overloaded open loop without faults. Operations that time out finish at the rate at
+/// which they are issued, so the rate alone does not reveal this.
 #[must_use]
 pub fn overloaded(counts: &Counts) -> Option<String> {
     let (given_up, all) = (counts.failed + counts.timeouts, counts.completed());
@@ -104,39 +104,38 @@ pub fn overloaded(counts: &Counts) -> Option<String> {
         .then(|| format!("overloaded: {given_up} of {all} operations were given up"))
 }
 
-/// Operations a second that an open loop asked for and reached, where they differ by more than chance. `seconds` were
-/// measured.
+/// The requested and the achieved operations per second of an open loop, if they differ by more
+/// than chance. `seconds` is the measurement time.
 #[must_use]
 pub fn missed_rate(measured: &Measured, seconds: f64) -> Option<(f64, f64)> {
-    // The moments of an open loop are random, so its rate is compared with the operations that were scheduled.
+    // Arrivals are random, so compare with the operations that were actually scheduled.
     let asked = measured.counts.completed() as f64 / seconds;
     let reached = measured.completions_ops;
-    // Some operations are under way at the beginning and others at the end. Their numbers differ by chance, rarely by
-    // more than three standard deviations. Those that wait for a free client are not among them: if the system does not
-    // keep up, they become more and more.
-    let under_way = asked * measured.service.mean / 1e6;
-    let by_chance = 3.0 * (2.0 * under_way).sqrt();
+    // Some operations are in flight at the start, and others at the end. The two numbers differ by
+    // chance, rarely by more than three standard deviations. Operations queued for a free client
+    // are excluded: their number keeps growing if the system cannot keep up.
+    let in_flight = asked * measured.service.mean / 1e6;
+    let by_chance = 3.0 * (2.0 * in_flight).sqrt();
     let is_explained = (asked - reached).abs() * seconds <= by_chance;
     (!is_explained).then_some((asked, reached))
 }
 
 impl Verdict {
-    /// Adds a reason for which the figures may not be used, before all others.
+    /// Marks the run invalid, and puts this reason first.
     pub fn refuse(&mut self, reason: String) {
         self.valid = false;
         self.reasons.insert(0, reason);
     }
 }
 
-/// [Little61]: the number of operations under way is the rate times the latency. This holds for every system
-/// over a long enough time. Where it does not, the measurement is wrong.
+/// [Little61]: the number of operations in flight is the rate times the latency. This holds for any system over a long enough time, so a violation means that the measurement is wrong.
 fn little(evidence: &Evidence) -> Option<String> {
     let (l, lw) = (evidence.in_flight, evidence.rate_times_latency);
     // `NaN` does not pass.
     let holds = (l - lw).abs() <= LITTLE * l.max(lw);
     (!holds).then(|| {
         format!(
-            "little's law: {l:.2} operations under way, but rate times latency is {lw:.2}; the load \
+            "little's law: {l:.2} operations in flight, but rate times latency is {lw:.2}; the load \
              generator did not keep up, or operations are missing from the record"
         )
     })
@@ -166,7 +165,7 @@ fn starved(evidence: &Evidence) -> Option<String> {
     starved.then(|| {
         format!(
             "starved: free clients sent up to {late} µs late (p99), over half of the response's {response} µs; \
-             give the clients a core, or ask for less"
+             give the clients a core, or lower the rate"
         )
     })
 }
@@ -248,8 +247,8 @@ mod tests {
         );
     }
 
-    /// At 1,000 a second every fourth is done, shortly before its time is up. The others end at the rate at which
-    /// they are asked for, so no other rule notices.
+    /// At 1,000 operations per second, one in four completes just before its timeout. The others
+    /// time out at the rate at which they are issued, so no other rule notices.
     #[test]
     fn an_open_loop_that_gives_up_most_operations_was_overloaded() {
         let ms = Duration::from_millis;

@@ -1,8 +1,7 @@
 //! Workload: which operations clients send, and when.
 //!
-//! Everything follows from one seed. Each client has a generator of its own, [`Pcg64`] on a stream of its
-//! own. So a client's operations do not depend on how fast the others are answered, and a seed replays across
-//! releases.
+//! Everything follows from one seed. Each client has its own [`Pcg64`] stream, so its operations do
+//! not depend on how fast the others are served, and a seed replays across releases.
 
 use crate::{app::kv, recorder::Kind, zipf::Keys};
 use bytes::Bytes;
@@ -50,16 +49,16 @@ pub enum WorkloadError {
     /// There are no keys.
     #[error("a workload needs at least one key")]
     NoKeys,
-    /// Not an exponent.
+    /// The Zipf exponent is negative or not finite.
     #[error("zipf exponent {0} must be a number from 0 upwards")]
     Zipf(f64),
-    /// Not a share.
+    /// The read ratio is not between 0 and 1.
     #[error("read ratio {0} must lie between 0 and 1")]
     ReadRatio(f64),
-    /// No room to make values unique.
+    /// The payload is too small to make values unique.
     #[error("payload of {0} bytes is too small: values are unique, which takes {IDENTITY} bytes")]
     Payload(usize),
-    /// Not a rate.
+    /// The rate is not a positive number.
     #[error("rate {0} must be a positive number of operations a second")]
     Rate(f64),
 }

@@ -36,7 +36,7 @@ const BATCH: u64 = 16;
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [folder, batches] => write(Path::new(folder), batches.parse().expect("a number")),
+        [directory, batches] => write(Path::new(directory), batches.parse().expect("a number")),
         [kills] => measure(kills.parse().expect("a number")),
         _ => {
             eprintln!("usage: unsealed KILLS");
@@ -60,9 +60,9 @@ impl Completion for Told {
 }
 
 /// The second process: writes so many batches, then nothing, until it is killed.
-fn write(folder: &Path, batches: u64) {
+fn write(directory: &Path, batches: u64) {
     let (sender, told) = channel();
-    let mut log = Wal::open(folder, WHO, Options::default(), Told(sender)).unwrap();
+    let mut log = Wal::open(directory, WHO, Options::default(), Told(sender)).unwrap();
     let (mut out, mut next) = (std::io::stdout().lock(), 1);
     let mut say = |lsn: Lsn| {
         writeln!(out, "{lsn}").unwrap();
@@ -98,13 +98,13 @@ struct Left {
 }
 
 /// Beside this program, because the system's folder for temporary files may be in memory, where a sync takes no time.
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     let program = std::env::current_exe().unwrap();
     program.with_file_name(format!("unsealed-log-{}", std::process::id()))
 }
 
 fn measure(kills: u32) {
-    println!("the log is in {}", folder().display());
+    println!("the log is in {}", directory().display());
     let mut under_load = Vec::new();
     for number in 0..kills {
         let after = Duration::from_millis(40 + u64::from(number) * 37 % 200);
@@ -145,11 +145,11 @@ fn tell(when: &str, all: &mut [Left]) {
 }
 
 fn kill(batches: u64, after: Duration) -> Left {
-    let folder = folder();
-    let _ = fs::remove_dir_all(&folder);
-    format(&folder, WHO).unwrap();
+    let directory = directory();
+    let _ = fs::remove_dir_all(&directory);
+    format(&directory, WHO).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .arg(&folder)
+        .arg(&directory)
         .arg(batches.to_string())
         .stdout(Stdio::piped())
         .spawn()
@@ -172,23 +172,27 @@ fn kill(batches: u64, after: Duration) -> Left {
     let killed = Instant::now();
     child.wait().unwrap();
     let (acknowledged, at): (u64, Instant) = hearing.join().unwrap();
-    let left = judge(&folder, acknowledged, killed.saturating_duration_since(at));
-    fs::remove_dir_all(&folder).unwrap();
+    let left = judge(
+        &directory,
+        acknowledged,
+        killed.saturating_duration_since(at),
+    );
+    fs::remove_dir_all(&directory).unwrap();
     left
 }
 
-fn judge(folder: &Path, acknowledged: u64, age: Duration) -> Left {
-    let places = places(folder).unwrap();
+fn judge(directory: &Path, acknowledged: u64, age: Duration) -> Left {
+    let places = places(directory).unwrap();
     let acknowledged: Vec<&RecordPlace> = places
         .iter()
         .filter(|place| place.lsn.0 <= acknowledged)
         .collect();
     let unsealed = acknowledged.iter().filter(|place| !place.sealed).count() as u64;
     let newest = acknowledged.last().expect("something was acknowledged");
-    let noticed = flipped(folder, newest);
+    let noticed = flipped(directory, newest);
     if let Some(vouched) = acknowledged.iter().rev().find(|place| place.sealed) {
         assert!(
-            flipped(folder, vouched),
+            flipped(directory, vouched),
             "record {} is cut in silence",
             vouched.lsn
         );
@@ -201,13 +205,13 @@ fn judge(folder: &Path, acknowledged: u64, age: Duration) -> Left {
 }
 
 /// Whether the log refuses to open with a flipped byte in this record.
-fn flipped(folder: &Path, place: &RecordPlace) -> bool {
+fn flipped(directory: &Path, place: &RecordPlace) -> bool {
     let file: &PathBuf = &place.file;
     let good = fs::read(file).unwrap();
     let mut bad = good.clone();
     bad[(place.offset + place.bytes / 2) as usize] ^= 1;
     fs::write(file, bad).unwrap();
-    let noticed = inspect(folder).unwrap().problem.is_some();
+    let noticed = inspect(directory).unwrap().problem.is_some();
     fs::write(file, good).unwrap();
     noticed
 }

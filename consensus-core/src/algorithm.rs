@@ -1,5 +1,5 @@
-//! The trait `Algorithm`: what a protocol declares about itself so that simulator, benchmarks and
-//! real nodes can run it.
+//! The trait `Algorithm`: the information that the simulator, the benchmarks and real nodes need to
+//! run a protocol.
 
 use crate::{
     Boot, Dependency, Epoch, Index, Invariants, Lsn, Members, NodeId, Protocol, RecoverError,
@@ -17,7 +17,8 @@ use crate::{
 use alloc::{format, string::String, vec, vec::Vec};
 use core::{fmt, ops::RangeInclusive, time::Duration};
 
-/// What a protocol's applications agree on, which decides workload and checker.
+/// The interface between a protocol and its application, which determines the workload and the
+/// checker.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Contract {
     /// [`contract::register`](crate::contract::register): key-value operations, linearizable.
@@ -33,22 +34,23 @@ pub enum Contract {
 pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + Clone {
     /// Its name on the command line and in reports.
     const NAME: &'static str;
-    /// The contract that it speaks.
+    /// The contract that it implements.
     const CONTRACT: Contract;
-    /// Properties that may fail under faults from [`outside`](Self::outside) its assumptions: harnesses
-    /// report that as expected, and inside as a violation.
+    /// Properties that may be violated under faults [`outside`](Self::outside) its fault model.
+    /// Harnesses report that as expected, and as a violation under any other faults.
     const EXPECTED: &'static [&'static str] = &[];
-    /// Whether its group can readmit a node that has lost its disk. That node is then [configured](Self::config) with the other
-    /// founders as its members. Default: a replicated log can.
+    /// Whether its group can readmit a node that has lost its disk. That node is then
+    /// [configured](Self::config) with the other initial members. Default: true for a replicated
+    /// log.
     const READMITS: bool = matches!(Self::CONTRACT, Contract::ReplicatedLog);
     /// Whether the protocol implements [`set_own_disk`](Self::set_own_disk) and
     /// [`rosters`](Self::rosters). Default: no; drivers then use the membership that the service
     /// reports.
     const HAS_ROSTERS: bool = false;
 
-    /// Choices that hold for a whole cluster; the default is what production would use.
+    /// Cluster-wide options. The default is suitable for production.
     type Options: Clone + fmt::Debug + Default;
-    /// The application's side that harnesses run on it.
+    /// The service that harnesses run on it.
     type Service: Service<Self>;
     /// Its safety properties.
     type Invariants: Invariants<Self>;
@@ -56,21 +58,21 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// One node's configuration.
     ///
     /// # Errors
-    /// A sentence for the operator when the options do not fit the members.
+    /// A message for the operator if the options are invalid for these members.
     fn config(
         options: &Self::Options,
         members: &Members,
         node: NodeId,
     ) -> Result<Self::Config, String>;
 
-    /// The configuration of a replica whose proposals are never refused as busy, for an application that cannot repeat
-    /// them.
+    /// Changes `config` so that proposals are never rejected as busy, for an application that
+    /// cannot retry them.
     #[must_use]
     fn never_busy(config: Self::Config) -> Self::Config {
         config
     }
 
-    /// One run's application side.
+    /// Creates the service for one incarnation of a node.
     fn service(
         options: &Self::Options,
         members: &Members,
@@ -78,8 +80,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         boot: Boot,
     ) -> Self::Service;
 
-    /// Options for one simulator seed: rare paths made common (tiny batches, thrifty quorums, needless
-    /// back-off). `chance` draws uniformly from a range.
+    /// Random options for one simulator seed, which make rare paths common (tiny batches, thrifty
+    /// quorums, needless back-off). `chance` draws uniformly from a range.
     fn draw(members: &Members, chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64)
     -> Self::Options;
 
@@ -94,25 +96,25 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         cluster.clone()
     }
 
-    /// How many members must work, and reach each other, for everything to complete: harnesses keep
-    /// lasting faults away from that many. A majority unless the options say otherwise.
+    /// The number of members that must be up and connected for all requests to complete. Harnesses
+    /// inject no permanent faults into that many. Default: a majority.
     ///
-    /// For [`Contract::AtomicCommit`] the simulator takes all members, unless it is given another workload: its
-    /// transfers concern every node.
+    /// For [`Contract::AtomicCommit`] the simulator requires all members, because its default
+    /// workload of transfers involves every node.
     fn needed(options: &Self::Options, members: &Members) -> usize {
         let _ = options;
         majority(members.count())
     }
 
-    /// Faults that break what it assumes under these options. They are not drawn unless they are asked
-    /// for by name.
+    /// Faults outside the protocol's fault model under these options. They are injected only when
+    /// requested by name.
     fn outside(options: &Self::Options) -> &'static [FaultKind] {
         let _ = options;
         &[]
     }
 
-    /// The snapshot on which this node's log rests, as its newest record of one says: what drivers must
-    /// not delete. None when the log begins at its beginning.
+    /// The snapshot that this node's log depends on, according to its newest snapshot record.
+    /// Drivers must not delete it. `None` if the log is complete.
     fn snapshot(&self) -> Option<SnapshotId> {
         None
     }
@@ -124,7 +126,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
-    /// The entries of a replicated log that a record holds, for tools that look at a disk.
+    /// The log entries in a record, for tools that inspect a disk.
     fn entries(record: &Self::Record) -> Option<&Run> {
         let _ = record;
         None
@@ -152,15 +154,15 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
-    /// The entry of its log that holds the current membership. None while the members are the founders,
-    /// and where the contract knows no changes of members.
+    /// The index of the current membership entry. `None` while the initial membership is in effect,
+    /// and for contracts without membership changes.
     fn membership(&self) -> Option<Index> {
         None
     }
 
-    /// Tells the node on which disk it runs. From then on the node ignores membership entries that
-    /// mean another disk: see [`admission`](crate::admission). A driver that readmits nodes calls
-    /// this between [`recover`](Protocol::recover) and the first input.
+    /// Supplies the node's disk ID. From then on the node ignores membership entries that refer to
+    /// another disk: see [`admission`](crate::admission). A driver that readmits nodes calls this
+    /// between [`recover`](Protocol::recover) and the first input.
     fn set_own_disk(&mut self, disk: OwnDisk) {
         let _ = disk;
     }
@@ -182,96 +184,102 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
-    /// The records of a node that founds a group with `history` in place of an empty log; all founders have to
-    /// write the same. None where the contract keeps no log.
+    /// The records that bootstrap a node with `history` instead of an empty log. All initial
+    /// members must write the same ones. `None` for contracts without a log.
     fn founded_on(history: &History) -> Option<Vec<Self::Record>> {
         let _ = history;
         None
     }
 
-    /// An epoch of any protocol as one of this protocol's, and not an older one: a group may be founded on
-    /// another protocol's state.
+    /// Converts any protocol's epoch into one of this protocol that is at least as high, so that a
+    /// group can be bootstrapped from another protocol's state.
     fn own_epoch(epoch: Epoch) -> Epoch {
         epoch
     }
 
-    /// How long a fault from [`outside`](Self::outside) has to last to do harm under these options.
-    /// Zero: any length will do. Simulations that are asked for such faults let them last longer.
+    /// How long a fault from [`outside`](Self::outside) must last to do harm under these options;
+    /// zero if any duration does. Simulations that inject such faults make them last longer.
     fn harmful_after(options: &Self::Options) -> Duration {
         let _ = options;
         Duration::ZERO
     }
 
-    /// The longest round trip that its time-outs bear under these options. None, the default: the driver
-    /// leaves them alone, because they do not depend on round trips, or because what they protect needs
-    /// them to be equal at all nodes.
+    /// The longest round trip that its timeouts tolerate under these options. With `None`, the
+    /// default, the driver never scales them. Use that if they do not depend on round trips, or
+    /// must be equal on all nodes.
     ///
-    /// Waits at two nodes may be stretched by different factors, each at least 1. Whatever counts on
-    /// *another* node's wait, as a lease does, may count on the unstretched one alone.
+    /// Two nodes may scale ("stretch") their timers by different factors, each at least 1. A
+    /// mechanism that relies on *another* node's timer, such as a lease, may assume only the
+    /// unscaled duration.
     fn timeouts(options: &Self::Options) -> Option<Timeouts> {
         let _ = options;
         None
     }
 
-    /// Whether the driver stretches this timer with the others. Default true; false for a period that
-    /// other nodes rely on, such as a leader's heartbeat: that grows only while hundreds of a host's groups are
-    /// [awake](Self::is_awake).
+    /// Whether the driver scales this timer with the round trip. Default true. Return false for an
+    /// interval that other nodes rely on, such as a leader's heartbeat, which then grows only while
+    /// hundreds of a host's groups are [awake](Self::is_awake).
     fn is_stretched(timer: Self::Timer) -> bool {
         let _ = timer;
         true
     }
 
-    /// Whether the next report of the disk may let this node go on, as a vote of its own that completes a quorum does. If
-    /// not, a driver need not wake it for the report, and delivers that with the next input: only a node that is sure to get
-    /// another one may say no. Messages and events that wait for the disk are the driver's concern. Default: yes. Cheap.
+    /// Whether the next durability report may let this node make progress, for example by
+    /// completing a quorum with its own vote. If not, the driver may defer the report until the
+    /// next input, so return false only if another input is certain. The driver tracks held
+    /// messages and events itself. Default: true. Must be cheap.
     fn needs_disk(&self) -> bool {
         true
     }
 
-    /// Whether this node of a replicated log sends or awaits heartbeats or votes, rather than [resting](Protocol::may_rest). A host
-    /// stretches default time-outs while hundreds of its groups do. Default: yes. Cheap.
+    /// Whether this node of a replicated log sends or awaits heartbeats or votes, rather than being
+    /// [quiesced](Protocol::may_rest). A host scales up default timeouts while hundreds of its
+    /// groups are awake. Default: true. Must be cheap.
     fn is_awake(&self) -> bool {
         true
     }
 
-    /// What an operator sees of its log. None where there is none. Cheap; never waits for the disk.
+    /// The state of its log, if any, for operators. Must be cheap, and never wait for the disk.
     fn view(&self) -> Option<LogView> {
         None
     }
 
-    /// The authority of the [leader](Self::leader) that it knows, by which clients tell a new one from an old one. Default: that of
-    /// its [log](Self::view), or zero.
+    /// The epoch of the known [leader](Self::leader), by which clients tell a new leader from an
+    /// old one. Default: the epoch of its [log](Self::view), or zero.
     fn leader_epoch(&self) -> Epoch {
         self.view().map_or(Epoch::ZERO, |log| log.epoch)
     }
 
-    /// The node is being shut down, and has answered its calls. If it leads, and its contract has no request by which its service could
-    /// have transferred that, it begins to do so with the next [`flush`](Protocol::flush). Returns whether it does: then the driver
-    /// goes on until another node leads, or for a moment. Default: it does not.
+    /// Called during shutdown, after all calls are completed. A leader whose contract has no
+    /// transfer request starts a leadership transfer with the next [`flush`](Protocol::flush), and
+    /// returns true. The driver then keeps running briefly, or until another node leads. Default:
+    /// false.
     fn resign(&mut self) -> bool {
         false
     }
 
-    /// What an operator sees of its transactions. None where there are none. Cheap; never waits for the disk.
+    /// Its unresolved transactions, for operators; `None` for contracts without transactions. Must
+    /// be cheap, and never wait for the disk.
     fn unresolved(&self) -> Option<Unresolved> {
         None
     }
 
-    /// What an operator has to mend before this node can do its part, as a sentence that names the way out. Drivers write it to
-    /// their log and show it with the status. None, the default: nothing that is known. Cheap.
+    /// A problem that an operator must fix before this node can work, as a sentence that names the
+    /// remedy. Drivers log it and show it in the status. Default: `None`. Must be cheap.
     fn warning(&self) -> Option<String> {
         None
     }
 
-    /// Its status as text, for operators. Drivers make it several times a second, so a protocol that may have thousands of
-    /// things to list names some, and says how many there are. Default: all of [`status`](Protocol::status).
+    /// Its status as text, for operators. Drivers call this several times per second, so a protocol
+    /// should abbreviate long lists and give their length. Default: all of
+    /// [`status`](Protocol::status).
     fn describe(&self) -> String {
         format!("{:?}", self.status())
     }
 
-    /// Whether a node elects a leader with others, without which it cannot serve: then it is not ready for clients while it
-    /// knows none. Where no node does, `net-quic` lets none [rest](crate::Protocol::may_rest) that is not on a host. Default:
-    /// those of a replicated log do.
+    /// Whether the node takes part in leader elections, and is not ready for clients until it knows
+    /// a leader. If no node does, `net-quic` enables [quiescence](crate::Protocol::may_rest) only
+    /// on hosts. Default: true for a replicated log.
     #[must_use]
     fn elects_leader(config: &Self::Config) -> bool {
         let _ = config;
@@ -293,8 +301,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         }
     }
 
-    /// Whether something outside the cluster decides which node leads. Then a leader whose disk is full does not give leadership to
-    /// another node by itself. Default: no.
+    /// Whether an external system chooses the leader. If so, a leader with a full disk does not
+    /// transfer leadership by itself. Default: false.
     #[must_use]
     fn is_led_from_outside(options: &Self::Options) -> bool {
         let _ = options;
@@ -311,27 +319,28 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         Vec::new()
     }
 
-    /// These options for a transport whose messages have at most so many bytes. The default changes nothing.
+    /// Adapts `options` to a transport whose messages have at most `message_bytes`. The default
+    /// changes nothing.
     #[must_use]
     fn within(options: Self::Options, message_bytes: usize) -> Self::Options {
         let _ = message_bytes;
         options
     }
 
-    /// Whether the service needs this event no sooner than the next one. A service on a task of its own is not woken for
-    /// it: it gets it with whatever it is woken for next. Default: no.
+    /// Whether this event can be deferred until the next one. A service on its own task is not
+    /// woken for it. Default: false.
     #[must_use]
     fn can_wait(event: &Self::Event) -> bool {
         let _ = event;
         false
     }
 
-    /// The node that decides for the others, as this one knows: the target that fault specifications
-    /// call `leader` and `coordinator`. None where no node is special.
+    /// The leader or coordinator, as far as this node knows: the target that fault specifications
+    /// call `leader` and `coordinator`. `None` if no node is special.
     fn leader(&self) -> Option<NodeId>;
 }
 
-/// One part of a machine in the text of its status: what the part says of itself.
+/// Wraps the result of [`Algorithm::describe`], so that `Debug` prints it verbatim.
 pub(crate) struct Described(String);
 
 impl Described {

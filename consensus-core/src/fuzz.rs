@@ -100,7 +100,7 @@ mod tests {
         let text = directory.with_extension("txt");
         let write = |name: &str, input: &[u8]| {
             let file = directory.join(name);
-            fs::create_dir_all(file.parent().expect("a folder")).expect("it is made");
+            fs::create_dir_all(file.parent().expect("a parent directory")).expect("it is made");
             fs::write(file, input).expect("it is written");
         };
         write("corpus/found", &[1]);

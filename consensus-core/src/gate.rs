@@ -104,7 +104,10 @@ impl Gate {
         if effects.forced <= self.durable {
             // Every forced record is durable, so `open` has already delivered all earlier batches
             // and this batch overtakes nothing.
-            debug_assert!(self.marks.is_empty(), "a parcel waits for nothing");
+            debug_assert!(
+                self.marks.is_empty(),
+                "held output remains although all forced records are durable"
+            );
             hot_vec::each(&mut effects.held, |(to, message)| {
                 outlet.message(to, message)
             });

@@ -145,7 +145,7 @@ extern crate alloc;
 ))]
 extern crate std;
 
-// 1. Vocabulary: what a protocol crate is written in.
+// 1. Core types: everything that a protocol crate needs.
 pub mod admission;
 mod algorithm;
 mod backoff;
@@ -220,7 +220,7 @@ pub use timers::Timers;
 pub use unsynced::{Since, Unsynced};
 pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 
-// Older paths and names of the same things. They go on working.
+// Older paths and names, kept for compatibility.
 #[doc(no_inline)]
 pub use apps::{bank, kv};
 // A type alias would warn, but has no constructor: `Aside(value)` would no longer compile.
@@ -234,13 +234,13 @@ pub mod lane {
     pub use crate::hot_vec::push;
 }
 
-/// Whether a bug that tests plant is switched on: `planted!(options.fault, PlantedBug::Name)`. False, without a look
-/// at the options, in a protocol crate that is built without its feature `faults`.
+/// Whether a planted bug is enabled: `planted!(options.fault, PlantedBug::Name)`. Constant false in
+/// a protocol crate that is built without its feature `faults`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted {
     ($planted:expr, $bug:expr) => {{
-        // The feature of the crate that calls this.
+        // This tests the feature of the calling crate.
         #[cfg(feature = "faults")]
         let planted = $planted == Some($bug);
         #[cfg(not(feature = "faults"))]
@@ -249,7 +249,7 @@ macro_rules! planted {
     }};
 }
 
-/// For [`codec!`] alone.
+/// Only for use by [`codec!`].
 #[doc(hidden)]
 pub mod __private {
     pub use alloc::vec::Vec;

@@ -18,7 +18,7 @@ pub enum QuorumError {
     #[error("{0} members are more than the {max} that one group can have", max = Members::MAX)]
     TooMany(usize),
     /// The quorum size is zero or exceeds the number of members.
-    #[error("a quorum of {size} cannot be gathered from {members} members")]
+    #[error("a quorum of {size} is impossible with {members} members")]
     Size {
         /// The requested quorum size.
         size: usize,

@@ -66,7 +66,10 @@ impl<P: Protocol> Stepper<P> {
     ) {
         for (place, input) in inputs.into_iter().enumerate() {
             if let Input::Durable(lsn) = &input {
-                assert!(place == 0, "a report of the disk begins its batch");
+                assert!(
+                    place == 0,
+                    "Input::Durable must be the first input of a batch"
+                );
                 self.gate.open(*lsn, &mut self.effects, outlet);
             }
             protocol.handle(now, input, &mut self.effects);

@@ -19,7 +19,7 @@ use alloc::string::String;
 #[non_exhaustive]
 pub enum TextError {
     /// Invalid UTF-8, perhaps a legacy code page.
-    #[error("line {line}: byte 0x{byte:02x} is no UTF-8; save the file as UTF-8")]
+    #[error("line {line}: byte 0x{byte:02x} is not UTF-8; save the file as UTF-8")]
     Encoding {
         /// The line number, starting at 1.
         line: usize,
@@ -33,7 +33,7 @@ pub enum TextError {
         line: usize,
     },
     /// A zero byte, as in an executable, an archive or a disk image.
-    #[error("line {line}: a zero byte; this is no text file")]
+    #[error("line {line}: a zero byte; this is not a text file")]
     Binary {
         /// The line number, starting at 1.
         line: usize,
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn what_is_no_text_is_named_with_its_line() {
         for (bytes, says) in [
-            (&b"a\nb\xe4c"[..], "line 2: byte 0xe4 is no UTF-8"),
+            (&b"a\nb\xe4c"[..], "line 2: byte 0xe4 is not UTF-8"),
             (b"\xff\xfea\0\n\0b", "line 2: damaged UTF-16"),
             (b"ab\0c", "line 1: a zero byte"),
         ] {

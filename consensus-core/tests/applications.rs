@@ -1,5 +1,5 @@
-//! The example applications under extreme and meaningless commands from clients: none may panic. A panic
-//! while a command is applied would end every node, and again at each start.
+//! The example applications must not panic on extreme or invalid commands. A panic while applying a
+//! command would stop every node, at every start.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -59,7 +59,7 @@ fn command() -> impl Strategy<Value = Bytes> {
     prop_oneof![3 => known.prop_map(|operation| encode(&operation)), 1 => noise]
 }
 
-/// What every account holds at first.
+/// The initial balance of every account.
 const INITIAL: i64 = 10;
 
 fn transaction(sequence: u64) -> Transaction {

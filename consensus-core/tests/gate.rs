@@ -1,5 +1,5 @@
-//! The persistence rule compared with a simple model: whatever a protocol writes, sends and emits in whatever
-//! order, and however the disk reports, nothing leaves too early, too late or out of order.
+//! Compares the gate with a simple model of the persistence rule. For any order of writes,
+//! messages, events and disk reports, no output is delivered too early, too late or out of order.
 
 use consensus_core::{
     Boot, Early, Effects, Gate, Input, Lsn, NodeId, Outlet, Protocol, RecoverError, Time, codec,
@@ -76,7 +76,7 @@ enum Act {
     Release,
 }
 
-/// A batch, and then, perhaps, which share of the unsynced records is on disk (in eighths).
+/// A batch, optionally followed by a sync of some eighths of the unsynced records.
 #[derive(Clone, Debug)]
 struct Batch {
     acts: Vec<Act>,
@@ -142,7 +142,7 @@ impl Twin {
         left
     }
 
-    /// Releases the first items of each kind, up to one that still waits.
+    /// Delivers the items of each kind, up to the first that must still wait.
     fn leave(&mut self, left: &mut Left) {
         fn lane<T: Copy>(waiting: &mut Vec<(u64, T)>, durable: u64, left: &mut Vec<T>) {
             let ready = waiting.iter().take_while(|(after, _)| *after <= durable);

@@ -21,11 +21,11 @@ enum Fault {
     Volatile,
     /// A vote is two records, of which only the second names the candidate.
     Torn,
-    /// Each answer counts as that of another voter.
+    /// Each response is counted as a different voter's.
     CountsTwice,
     /// A second vote of one voter panics.
     Panics,
-    /// A vote may be removed from the disk although it was not written anew.
+    /// A vote may be released although it was not rewritten.
     Releases,
     /// A node that has written its vote sends it four times, and panics.
     PanicsWhileSending,

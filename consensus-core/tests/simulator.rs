@@ -1,4 +1,4 @@
-//! The simulator with an algorithm of a user, a log of one node, and bugs in how its service answers clients.
+//! The simulator on a user-defined algorithm: a single-node log, with bugs planted in its service.
 #![cfg(feature = "sim")]
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ const EPOCH: Epoch = Epoch::of_term(1);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Message {
-    /// A node alone sends none.
+    /// A single node sends no messages.
     Nothing {},
 }
 codec! { Message version 1 { 1 since 1 Control => Nothing {} } }
@@ -121,9 +121,9 @@ impl Protocol for OneNode {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bug {
-    /// The service does not recognise a call that it has carried out before.
+    /// The service does not recognize a call that it has already executed.
     ForgetsCalls,
-    /// Every tenth answer is lost.
+    /// Every tenth response is lost.
     LosesAnswers,
 }
 
@@ -137,7 +137,7 @@ struct Layer {
 }
 
 impl Layer {
-    /// Loses answers out of those that follow the first `kept`.
+    /// Drops some of the responses after the first `kept`.
     fn lose(&mut self, kept: usize, out: &mut Outbox<OneNode>) {
         if self.bug != Some(Bug::LosesAnswers) {
             return;
@@ -174,7 +174,7 @@ impl Service<OneNode> for Layer {
     }
 }
 
-/// The checks of the clients' answers are enough here.
+/// The checks of the clients' histories suffice here.
 #[derive(Clone)]
 struct NoInvariants;
 
@@ -247,13 +247,13 @@ fn a_service_that_answers_as_it_should_passes() {
     hold::<OneNode>(0..300, &alone(), &|_| {});
 }
 
-/// A client whose answer was lost sends its call again, as sessions do on real nodes.
+/// A client whose response was lost retries its call, as sessions do on real nodes.
 #[test]
 fn a_service_that_carries_out_repeated_calls_twice_is_found() {
     assert_eq!(found(Bug::ForgetsCalls), "linearizability");
 }
 
-/// Its clients make progress all the same: they go on after the time-out.
+/// Its clients still make progress, because they continue after the timeout.
 #[test]
 fn a_service_that_now_and_then_does_not_answer_is_found() {
     assert_eq!(found(Bug::LosesAnswers), "answers");

@@ -4,10 +4,10 @@ use crate::{message::Message, node::MultiPaxos, record::Record};
 use consensus_core::{Ballot, Effects, Index, NodeId, Time, log::Run};
 
 impl MultiPaxos {
-    /// Whether to follow the leader that sent a message. A ballot above this node's promise is promised
-    /// first; a lower one is refused.
+    /// Whether to accept a message from the leader of `ballot`. Promises a higher ballot first, and
+    /// rejects a lower one.
     #[inline]
-    pub(crate) fn obeys(
+    pub(crate) fn accepts_leader(
         &mut self,
         from: NodeId,
         ballot: Ballot,
@@ -16,7 +16,7 @@ impl MultiPaxos {
         if ballot != self.promised || self.leader != ballot {
             return self.follow(from, ballot, effects);
         }
-        self.pulse.leader_spoke = true;
+        self.heartbeats.heard_from_leader = true;
         from == ballot.node
     }
 
@@ -35,7 +35,7 @@ impl MultiPaxos {
             self.promise(ballot, effects);
         }
         self.leader = ballot;
-        self.pulse.leader_spoke = true;
+        self.heartbeats.heard_from_leader = true;
         true
     }
 
@@ -48,7 +48,7 @@ impl MultiPaxos {
         chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        if !self.obeys(from, ballot, effects) {
+        if !self.accepts_leader(from, ballot, effects) {
             return;
         }
         let (first, last) = (run.first(), run.last());
@@ -69,8 +69,8 @@ impl MultiPaxos {
         }
     }
 
-    /// Fills a hole, or takes the place of what was accepted under a lower ballot. What is chosen
-    /// stays, and what came twice is written once.
+    /// Fills a gap, or replaces entries accepted under a lower ballot. Skips chosen slots, and does
+    /// not write a duplicate again.
     #[cold]
     fn accept_late(&mut self, ballot: Ballot, run: &Run, effects: &mut Effects<Self>) {
         let Some(rest) = run.cut(self.chosen.next()..run.last().next()) else {
@@ -88,7 +88,7 @@ impl MultiPaxos {
         self.slots.put_written(ballot, rest, lsn);
     }
 
-    /// One answer for consecutive slots of a batch.
+    /// Merges the acknowledgements of consecutive slots in one batch into one message.
     #[inline]
     fn acknowledge(
         &mut self,
@@ -120,7 +120,7 @@ impl MultiPaxos {
         chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        if self.obeys(from, ballot, effects) {
+        if self.accepts_leader(from, ballot, effects) {
             self.leader_chosen = self.leader_chosen.max(chosen);
         }
     }
@@ -132,7 +132,7 @@ impl MultiPaxos {
         (ballot, round, lease): (Ballot, u64, u64),
         effects: &mut Effects<Self>,
     ) {
-        if self.obeys(from, ballot, effects) && self.may_confirm(from, effects) {
+        if self.accepts_leader(from, ballot, effects) && self.may_confirm(from, effects) {
             let granted = self.grant_asked(now, ballot, lease);
             let message = Message::Confirmed {
                 ballot,
@@ -157,8 +157,8 @@ impl MultiPaxos {
         self.verify_chosen();
     }
 
-    /// The leader has announced up to where every slot is chosen. What it proposed is chosen: an entry
-    /// held here counts only if it was accepted under the leader's own ballot.
+    /// Advances `chosen` toward the index that the leader has announced. A local entry is known to
+    /// be the chosen value only if it was accepted under the leader's ballot.
     #[inline]
     fn verify_chosen(&mut self) {
         if self.leader_chosen <= self.chosen {
@@ -174,18 +174,18 @@ impl MultiPaxos {
     }
 }
 
-/// An answer waits for this node's disk; `overtakes` is true for planted bugs alone.
+/// Sends a response once this node's pending writes are durable. Only planted bugs set `skips_disk`.
 pub(crate) fn answer(
     to: NodeId,
     message: Message,
-    overtakes: bool,
+    skips_disk: bool,
     effects: &mut Effects<MultiPaxos>,
 ) {
     #[cfg(feature = "faults")]
-    if overtakes {
+    if skips_disk {
         effects.send_early(to, message, consensus_core::Early::QuorumHolds);
         return;
     }
-    let _ = overtakes;
+    let _ = skips_disk;
     effects.send(to, message);
 }

@@ -29,13 +29,13 @@ use consensus_core::{
 };
 use core::{ops::RangeInclusive, time::Duration};
 
-/// The names that [`Options::set`] knows, for its error messages.
+/// The names that [`Options::set`] accepts, for its error messages.
 const OPTIONS: &str = "elections, parallel_write, alpha, lease_ms, learners, phase1, phase2, \
     append_bytes_max, inflight_accepts_max, keep_bytes";
 
 impl Options {
-    /// Sets all waits of an election in proportion to `shortest`, as the defaults are to 150 ms: a leader is
-    /// taken for gone after two thirds of it, and a node campaigns after as long again at most.
+    /// Scales all election timing by `shortest`; the defaults correspond to 150 ms. A leader is
+    /// presumed dead after two thirds of `shortest`, and a node campaigns at most `shortest` later.
     #[must_use]
     pub fn with_election_timeout(self, shortest: Duration) -> Self {
         Self {
@@ -45,11 +45,11 @@ impl Options {
         }
     }
 
-    /// Sets one option by its name, as the first step of a scenario writes it: `alpha=4`,
+    /// Sets one option by name, in the syntax of a scenario's first step: `alpha=4`,
     /// `elections=off`.
     ///
     /// # Errors
-    /// A message for the user when there is no such option or it takes no such value.
+    /// A message for the user if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let switch = || match value {
             "on" => Ok(true),
@@ -139,7 +139,7 @@ impl Algorithm for MultiPaxos {
         settings
     }
 
-    /// What is not payload takes as much room as short commands do.
+    /// Reserves half of a message for framing, which can be as large as short commands.
     fn within(options: Options, message_bytes: usize) -> Options {
         Options {
             append_bytes_max: options.append_bytes_max.min(message_bytes / 2),
@@ -179,12 +179,12 @@ impl Algorithm for MultiPaxos {
         if options.unrest.voters && options.phase1.is_none() {
             options.learners = usize::try_from(chance(0..=count / 2)).unwrap_or(0);
         }
-        // No-ops by the thousand test little and take long.
+        // Thousands of no-ops are slow to simulate and test little.
         if chance(0..=9) > 0 {
             options.alpha = chance(2..=40);
         }
         if chance(0..=2) == 0 {
-            // Longer than two rounds, so that it is renewed in time by the slowest clock.
+            // At least two rounds, so that even the slowest clock renews the lease in time.
             options.lease = Some(options.heartbeat * chance(2..=20) as u32);
         }
         options
@@ -222,10 +222,11 @@ impl Algorithm for MultiPaxos {
         quorums.phase1_size().max(quorums.phase2_size())
     }
 
-    /// An answer has to arrive within two heartbeat rounds, behind disk writes at either end: a round is one and a half
-    /// round trips at least, which leaves room for these writes.
+    /// A heartbeat response must arrive within two rounds, and waits for disk writes at both ends.
+    /// A round therefore lasts at least one and a half round trips, which leaves time for those
+    /// writes.
     ///
-    /// Leases are never stretched, neither what an acceptor grants nor what a leader trusts.
+    /// Leases are never scaled, neither at the acceptor nor at the leader.
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let (defaults, heartbeat) = (Options::default(), options.heartbeat);
         let limit = Timeouts::fixed("heartbeat", heartbeat, heartbeat * 2 / 3);
@@ -294,8 +295,7 @@ impl Algorithm for MultiPaxos {
         Some(consensus_core::Protocol::status(self).view(self))
     }
 
-    /// Up to the first slot in which nothing was accepted: what stands after it was never applied anywhere
-    /// without it.
+    /// Ends before the first empty slot: no replica has applied a later slot without that one.
     fn history(&self) -> Option<History> {
         let snapshot = self.snapshot.as_deref().cloned();
         let mut history = snapshot.map_or_else(History::default, History::of_snapshot);
@@ -319,7 +319,8 @@ impl Algorithm for MultiPaxos {
         Some(history)
     }
 
-    /// The entries count as chosen: every founding node has them. The promise rules out proposals under older ballots.
+    /// The entries count as chosen, because every initial member has them. The promise rules out
+    /// proposals under older ballots.
     fn founded_on(history: &History) -> Option<Vec<Record>> {
         let ballot = history.epoch.ballot();
         let mut records = vec![Record::Promised { ballot }];
@@ -330,7 +331,7 @@ impl Algorithm for MultiPaxos {
         Some(records)
     }
 
-    /// A Raft term names no node, and every ballot does.
+    /// Converts a Raft term, which has no node ID, into a ballot, which needs one.
     fn own_epoch(epoch: Epoch) -> Epoch {
         let ballot = epoch.ballot();
         if ballot.node.0 > 0 {

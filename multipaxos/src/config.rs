@@ -7,68 +7,76 @@ use consensus_core::{
 };
 use core::{ops::RangeInclusive, time::Duration};
 
-/// Choices that hold for a whole cluster.
+/// Cluster-wide options.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Members that must promise before a leader proposes \[Howard16\]. Default: none, which is a
-    /// majority; so is every group for whose size this and [`phase2`](Self::phase2) do not fit. **The same on
-    /// every node, and for ever**: with other sizes than before a new leader may miss what was chosen, and
-    /// acknowledged commands are lost. A node that has other sizes than most never leads, follows none of them, and does not
-    /// become ready. Once more than half have been started with new sizes, nothing warns you.
+    /// Number of members that must promise before a leader proposes \[Howard16\]. Default: `None`,
+    /// a majority. Majorities also apply whenever this and [`phase2`](Self::phase2) are invalid for
+    /// the current number of voters.
     ///
-    /// A leader steps down when it reaches fewer voters than the larger of the two. So a small size saves answers, but no
-    /// sizes bear more failures than majorities do.
+    /// **Must be the same on every node, and must never change**: with different sizes a new leader
+    /// may miss chosen values, which loses acknowledged commands. A node whose sizes differ from
+    /// those of most nodes never leads, follows none of them, and does not become ready. That check
+    /// no longer helps once more than half of the nodes run with new sizes.
+    ///
+    /// A leader steps down when it reaches fewer voters than the larger of the two sizes. A small
+    /// quorum therefore needs fewer responses, but tolerates no more failures than majorities do.
     pub phase1: Option<usize>,
-    /// Members that must accept before a slot is chosen, and that must confirm a read. Default: none,
-    /// which is a majority. **The same on every node, and for ever**, for the same reason. See [`phase1`](Self::phase1) for
-    /// what small sizes do not give.
+    /// Number of members that must accept before a slot is chosen, and that must confirm a read.
+    /// Default: `None`, a majority. **Must be the same on every node, and must never change**: see
+    /// [`phase1`](Self::phase1), also for the limits of small quorums.
     pub phase2: Option<usize>,
-    /// Whether nodes elect a leader by themselves. Default on. Off: a node campaigns only when its
-    /// application asks to transfer leadership to this very node, so that something outside the cluster
-    /// decides which node should lead.
+    /// Whether nodes elect a leader automatically. Default on. If off, a node campaigns only when
+    /// its application requests a leadership transfer to that node, so that an external system
+    /// chooses the leader.
     pub elections: bool,
-    /// How often a node asks the others whether they are alive, and which leader they follow. Default
-    /// 50 ms: well above a round trip with a disk write. A leader that is not heard in two such rounds
-    /// is taken for gone.
+    /// Interval at which a node asks its peers whether they are alive and which leader they follow.
+    /// Default 50 ms, well above a round trip plus a disk write. A leader that is silent for two
+    /// rounds is presumed dead.
     pub heartbeat: Duration,
-    /// How long a node that misses a leader waits before it campaigns: a random duration, drawn anew
-    /// each time. Default 20–150 ms: wide enough that two nodes rarely draw alike.
+    /// Range of the random delay between losing the leader and campaigning. Default 20–150 ms, wide
+    /// enough that two nodes rarely campaign together.
     pub campaign: RangeInclusive<Duration>,
-    /// For how long an acceptor that answers its leader's question promises no other node's ballot, so that the leader
-    /// answers reads without asking. Off (none) by default. After a leader that did not hand over, the next one waits
-    /// for so long at most. **The same on every node**: an acceptor whose lease is shorter than its leader's grants
-    /// none. A node that granted leases and is restarted without them has to stay down for one. A node notices that its
-    /// machine was suspended. In a virtual machine that its hypervisor pauses or moves it may not, and reads may be stale:
-    /// use no leases there.
+    /// Lease duration. After confirming its leader, an acceptor promises no other node's ballot for
+    /// this long, so the leader can serve reads without contacting a quorum. Off (`None`) by
+    /// default. Unless the leader transferred leadership, its successor waits for up to one lease.
+    ///
+    /// **Must be the same on every node**: an acceptor whose lease is shorter than its leader's
+    /// grants none. A node that granted leases must stay down for one lease before it restarts
+    /// without them.
+    ///
+    /// A node detects that its machine was suspended, but may not detect that a hypervisor paused
+    /// or migrated it. Reads may then be stale, so do not use leases in such virtual machines.
     ///
     /// A node with a lease of zero grants none and uses none, and works with nodes that have any
     /// lease. To change the lease in a running cluster, first restart every node with zero, then
     /// with the new value.
     pub lease: Option<Duration>,
-    /// By how many percent any node's clock may run too fast or too slow while a lease lasts; beyond
-    /// that, reads from a lease may be stale. Default 5, far above what clocks do; 49 at most.
+    /// Maximum drift of any node's clock during a lease, in percent. With more drift, lease reads
+    /// may be stale. Default 5, far above the drift of real clocks; at most 49.
     pub clock_drift_percent: u8,
-    /// A leader sends entries while its own disk writes them. Default on.
+    /// Whether a leader sends entries in parallel with its own disk write. Default on.
     pub parallel_write: bool,
-    /// Payload bytes of one accept, one page of a promise and one page of catching up. Default 1 MiB;
-    /// an entry that is larger goes alone.
+    /// Maximum payload bytes of one accept, promise page or catch-up page. Default 1 MiB. A larger
+    /// entry is sent alone.
     pub append_bytes_max: usize,
-    /// Payload bytes on their way to one acceptor. One at least. Default 16 MiB.
+    /// Maximum payload bytes in flight to one acceptor. At least 1. Default 16 MiB.
     pub inflight_bytes_max: usize,
-    /// An entry about members in slot c governs the slots from c + α on [Lamport01 §3], so a leader has
-    /// less than α slots under way. Two at least. Default 16,384: more than it takes to fill any link,
-    /// and as many no-ops at most that a change costs. **The same on every node, and for ever**; compared as
-    /// [`phase1`](Self::phase1) is.
+    /// A membership entry in slot c takes effect in slot c + α [Lamport01 §3], so a leader has
+    /// fewer than α slots in flight. At least 2. Default 16,384, enough to saturate any link. A
+    /// membership change costs up to α no-ops. **Must be the same on every node, and must never
+    /// change**; checked like [`phase1`](Self::phase1).
     pub alpha: u64,
-    /// Accepts on their way to one acceptor. One at least. Default 256.
+    /// Maximum number of accepts in flight to one acceptor. At least 1. Default 256.
     pub inflight_accepts_max: usize,
-    /// Entries that a node keeps behind its newest snapshot, in payload bytes, so that a replica that
-    /// is a little behind needs no snapshot. Default 64 MiB.
+    /// Payload bytes of entries that a node retains although its newest snapshot covers them, so
+    /// that a slightly lagging replica needs no snapshot. Default 64 MiB.
     pub keep_bytes: usize,
-    /// Commands that may wait unchosen at a leader, in payload bytes; more are refused as busy.
-    /// Default 64 MiB.
+    /// Maximum payload bytes of commands at a leader that are not chosen yet. Further commands are
+    /// rejected as busy. Default 64 MiB.
     pub unchosen_bytes_max: usize,
-    /// For harnesses: so many of a cluster's nodes, the last ones, are founded as learners. Default 0.
+    /// For test harnesses: the number of nodes, counted from the last, that start as learners.
+    /// Default 0.
     pub learners: usize,
     /// See [`Limits::snapshot_bytes`](consensus_core::service::replicated_log::Limits::snapshot_bytes).
     pub snapshot_bytes: usize,
@@ -106,7 +114,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Refuses a lease that ends before it is renewed.
+    /// Rejects a lease that would expire before it is renewed.
     fn check_lease(&self) -> Result<(), ConfigError> {
         if self.clock_drift_percent > 49 {
             return Err(ConfigError::ClockDrift(self.clock_drift_percent));
@@ -122,23 +130,23 @@ impl Options {
     }
 }
 
-/// One node's configuration: valid once made.
+/// One node's configuration. The constructors validate it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// The members of the group before the log says otherwise. The same on every node, also on those
-    /// that the log adds later.
+    /// The initial membership, in effect until the log changes it. The same on every node,
+    /// including nodes that are added later.
     pub members: Membership,
-    /// What holds for the whole cluster.
+    /// Cluster-wide options.
     pub options: Options,
 }
 
 impl Config {
-    /// A configuration for `node`, one of the `members` that found a group.
+    /// Creates the configuration of `node`, one of the initial `members` of a group.
     ///
     /// # Errors
-    /// The first choice that breaks a rule.
+    /// The first invalid option.
     pub fn new(node: NodeId, members: Members, options: Options) -> Result<Self, ConfigError> {
         if !members.contains(node) {
             return Err(ConfigError::Stranger(node));
@@ -155,11 +163,11 @@ impl Config {
         Self::joining(node, membership, options)
     }
 
-    /// A configuration for `node` in a group that was founded with these `members`. A node that is not
-    /// among them follows, and votes once the log makes it a voter.
+    /// Creates the configuration of `node` in a group that was bootstrapped with `members`. A node
+    /// that is not among them only follows until the log makes it a voter.
     ///
     /// # Errors
-    /// The first choice that breaks a rule.
+    /// The first invalid option.
     pub fn joining(
         node: NodeId,
         members: Membership,
@@ -189,7 +197,7 @@ impl Config {
         let majority = consensus_core::majority(voters.count());
         let phase1 = options.phase1.unwrap_or(majority);
         let phase2 = options.phase2.unwrap_or(majority);
-        // A readmitted node lists other members than those for which the sizes were chosen.
+        // A readmitted node is configured with other members than those the sizes were chosen for.
         if members.find(node).is_some() {
             Flexible::new(voters, phase1, phase2)?;
         }
@@ -201,83 +209,83 @@ impl Config {
     }
 }
 
-/// A configuration that cannot work. The operator has to correct it.
+/// An invalid configuration, which the operator must correct.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The node is not a member: no other node would ask it.
+    /// The node is not a member, so no other node would contact it.
     #[doc(alias = "NotAMember")]
     #[error("node {0} is not among the members; name it there")]
     Stranger(NodeId),
-    /// Quorums that cannot be gathered or need not overlap.
+    /// The quorum sizes are unreachable, or the quorums need not intersect.
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    /// A leader that may have nothing under way.
-    #[error("alpha {0} lets nobody propose; two at least")]
+    /// α is too small for a leader to have any slot in flight.
+    #[error("alpha {0} leaves no slot to propose in; set it to 2 or more")]
     Alpha(u64),
-    /// A leader that may send the acceptors nothing.
-    #[error("{name} is 0, so that acceptors would get no entries; one at least")]
+    /// An in-flight limit is zero, so the leader could send no entries.
+    #[error("{name} is 0, so that acceptors would get no entries; set it to 1 or more")]
     NothingInFlight {
-        /// The field.
+        /// The name of the option.
         name: &'static str,
     },
-    /// A lease that is over before it is renewed.
+    /// The lease would expire before it is renewed.
     #[error("a lease trusted for {trusted:?} must last longer than 9/8 of heartbeat {heartbeat:?}")]
     Lease {
-        /// What clock drift leaves of it.
+        /// The lease duration after allowing for clock drift.
         trusted: Duration,
-        /// How often it is renewed.
+        /// The renewal interval.
         heartbeat: Duration,
     },
     /// A clock drift so large that no lease can be trusted.
-    #[error("clock_drift_percent {0} leaves nothing of a lease; 49 at most")]
+    #[error("clock_drift_percent {0} leaves no usable lease; set it to 49 or less")]
     ClockDrift(u8),
-    /// A round that never ends.
+    /// The heartbeat interval is zero.
     #[error("heartbeat must be above zero")]
     Heartbeat,
-    /// An empty range.
+    /// The range of campaign delays is empty.
     #[error("campaign {start:?}..={end:?} is empty; the first must not exceed the second")]
     Campaign {
-        /// The shortest.
+        /// The lower bound.
         start: Duration,
-        /// The longest.
+        /// The upper bound.
         end: Duration,
     },
 }
 
-/// Bugs that can be planted, to show that the checks find them. A closed list; each breaks one
-/// sentence of the papers.
+/// Bugs that can be planted to show that the checks find them. Each violates one rule of the
+/// papers.
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum PlantedBug {
-    /// A promise is sent before it is on disk: after a power loss the acceptor accepts under an older
-    /// ballot, although it has reported to a newer leader that it holds nothing.
+    /// A promise is sent before it is durable. After a power loss the acceptor accepts under an
+    /// older ballot, although it told a newer leader that it had accepted nothing.
     PromiseBeforeDisk,
-    /// The values of the promise that holds the highest ballot are taken for all slots, not the
-    /// highest ballot's of each slot.
+    /// A new leader takes all values from the one promise with the highest ballot, instead of the
+    /// highest ballot's value for each slot.
     OnePromiseForAll,
     /// A hole is filled with a new command instead of a no-op.
     HoleFilledWithCommand,
-    /// An acceptor that has trimmed its log reports to a candidate that it has accepted nothing there.
+    /// An acceptor reports to a candidate that it accepted nothing in slots that it has trimmed.
     TrimmedSaysNothing,
-    /// A replica executes what it has accepted under an older ballot because the leader says that
-    /// everything up to there is chosen.
+    /// A replica applies a value that it accepted under an older ballot, because the leader
+    /// announces that the slot is chosen.
     ChosenUnverified,
-    /// A leader counts acceptances of an older ballot of its own.
+    /// A leader counts acceptances of one of its own earlier ballots.
     LateAcceptances,
-    /// A change of members governs the very next slot, although others may be under way.
+    /// A membership change takes effect in the next slot, although later slots may be in flight.
     ChangeInForceAtOnce,
-    /// A leader proposes to a new group that it has not asked for promises.
+    /// A leader proposes to new voters without having asked for their promises.
     NewGroupNotAsked,
-    /// An acceptor promises another node's ballot although the lease that it has granted still lasts.
+    /// An acceptor promises another node's ballot before a lease that it granted has expired.
     LeaseNotKept,
-    /// A leader trusts a lease for longer than clocks may differ.
+    /// A leader relies on a lease for longer than the clock drift bound allows.
     LeaseWithoutBound,
 }
 
 #[cfg(feature = "faults")]
 impl PlantedBug {
-    /// All of them.
+    /// All planted bugs.
     pub const ALL: [Self; 10] = [
         Self::PromiseBeforeDisk,
         Self::OnePromiseForAll,

@@ -27,7 +27,7 @@ impl MultiPaxos {
             self.respond_to_deferred(effects);
         }
         if matches!(&self.role, Role::Candidate(promises) if promises.own_merged.is_some()) {
-            self.take_office_if_elected(effects);
+            self.become_leader_if_elected(effects);
         }
     }
 

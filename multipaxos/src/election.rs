@@ -1,5 +1,6 @@
-//! Election: phase 1 for the whole log. A candidate asks for promises, acceptors answer with what they have
-//! accepted, and a node with promises from a quorum takes office. `heartbeat.rs` decides which node tries.
+//! Election: phase 1 for the whole log. A candidate asks for promises, acceptors respond with the
+//! values they have accepted, and promises from a quorum make the candidate leader. `heartbeat.rs`
+//! decides which node campaigns.
 
 use crate::{
     acceptor::answer,
@@ -28,7 +29,7 @@ impl MultiPaxos {
         self.leader_chosen = Index::ZERO;
         let role = core::mem::replace(&mut self.role, Role::Follower);
         if let Role::Leader(leader) = role {
-            leader.refuse_waiting(effects);
+            leader.reject_waiting(effects);
         }
     }
 
@@ -41,28 +42,33 @@ impl MultiPaxos {
         self.acknowledge = None;
         self.become_follower(effects);
         let lsn = effects.persist(Record::Promised { ballot });
-        self.since = Since::new(lsn, effects.durable());
+        self.promise_record = Since::new(lsn, effects.durable());
     }
 
-    /// Asks for promises while the own one is being written, but takes office only when it is on disk:
-    /// otherwise it could accept another node's proposal below its own ballot after a crash.
-    /// `released`: the ballot of the leader that hands over, if one does.
+    /// Starts phase 1. Prepares are sent in parallel with the write of this node's own promise, but
+    /// it becomes leader only once that is durable. Otherwise it could accept a proposal below its
+    /// own ballot after a crash.
+    ///
+    /// `released` is the ballot of the leader that is transferring leadership, or zero.
     pub(crate) fn campaign(&mut self, released: Ballot, effects: &mut Effects<Self>) {
         let node = self.config.node;
         if !self.is_voter() {
             return;
         }
-        let Some(ballot) = self.own.above(self.promised.max(self.pulse.promised())) else {
+        let Some(ballot) = self
+            .base_ballot
+            .above(self.promised.max(self.heartbeats.promised()))
+        else {
             return;
         };
         self.promise(ballot, effects);
         let mut promises = Promises::new(self.chosen, released);
-        promises.meet(&self.group, node, self.chosen);
+        promises.sync_members(&self.group, node, self.chosen);
         self.role = Role::Candidate(Box::new(promises));
         self.ask_promises(effects);
     }
 
-    /// Asks the voters whose promises are not complete yet.
+    /// Sends a prepare to each voter whose promise is still incomplete.
     pub(crate) fn ask_promises(&self, effects: &mut Effects<Self>) {
         let promises = match &self.role {
             Role::Follower => return,
@@ -70,9 +76,9 @@ impl MultiPaxos {
             Role::Leader(leader) if leader.promised => return,
             Role::Leader(leader) => &leader.promises,
         };
-        for (peer, told) in promises.missing() {
+        for (peer, reported) in promises.missing() {
             if self.group.active().iter().any(|c| c.has(peer)) {
-                self.ask_promise(peer, told.max(self.chosen), promises.released, effects);
+                self.ask_promise(peer, reported.max(self.chosen), promises.released, effects);
             }
         }
     }
@@ -92,8 +98,8 @@ impl MultiPaxos {
         effects.send_early(peer, message, Early::Campaign);
     }
 
-    /// Whether no lease that this node has granted stands against `ballot`. A candidate that gets no
-    /// answer asks again.
+    /// Whether the lease that this node has granted, if any, allows it to promise `ballot`. If not,
+    /// the candidate gets no response and retries.
     pub(crate) fn may_promise(&self, now: Time, ballot: Ballot, released: Ballot) -> bool {
         ballot <= self.promised || !self.is_bound(now, ballot, released)
     }
@@ -108,7 +114,7 @@ impl MultiPaxos {
         if !ballot.is_sound() || ballot.node != from || from == self.config.node {
             return;
         }
-        // No log is as long: nothing comes after its last place.
+        // No log is this long, and the next index would overflow.
         if after == Index(u64::MAX) {
             return;
         }
@@ -119,15 +125,15 @@ impl MultiPaxos {
         if ballot > self.promised {
             self.promise(ballot, effects);
         }
-        let is_news = self.pulse.candidate_asks(ballot, after);
+        let is_new = self.heartbeats.candidate_asks(ballot, after);
         let after = if planted!(self.config.options, TrimmedSaysNothing) {
             after.max(self.slots.base())
         } else {
             after
         };
         let has_entries = (self.slots.base()..self.slots.last()).contains(&after);
-        if has_entries && !is_news && !self.pulse.answers_again() {
-            // The candidate asks once a round, and the answer may be longer on its way than that.
+        if has_entries && !is_new && !self.heartbeats.should_resend() {
+            // The candidate retries every round, and the previous response may still be in flight.
             return;
         }
         self.send_promise(ballot, after, effects);
@@ -141,7 +147,7 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         let from = ballot.node;
-        let overtakes = planted!(self.config.options, PromiseBeforeDisk);
+        let skips_disk = planted!(self.config.options, PromiseBeforeDisk);
         let message = match self.page(after) {
             Ok(page) => Message::Promise {
                 ballot,
@@ -157,7 +163,7 @@ impl MultiPaxos {
                 Message::Trimmed { ballot, through }
             }
         };
-        answer(from, message, overtakes, effects);
+        answer(from, message, skips_disk, effects);
     }
 
     /// The entries accepted after `after`, as many as one message may carry.
@@ -218,8 +224,9 @@ impl MultiPaxos {
                 taken
             }
             Role::Leader(leader) => {
-                // Only slots whose voters have not promised yet: for the others a quorum has answered. A page that
-                // none of them needs is not noted: it would count for the next group, and what it reports be lost.
+                // Merge only the slots whose voters lack a quorum of promises; phase 1 is complete
+                // for the others. If there are no such slots, do not record the promise: it would
+                // count toward the next configuration, although its values were dropped.
                 let unasked = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
                 let Some(first) = self.group.active().iter().find(unasked).map(|c| c.from) else {
                     return;
@@ -228,8 +235,8 @@ impl MultiPaxos {
                 if taken.is_some() {
                     let first = first.max(leader.last.next());
                     leader.promises.merge(&page, first, ballot);
-                    let told = leader.promises.highest.last();
-                    leader.recovered = leader.recovered.max(told);
+                    let reported = leader.promises.highest.last();
+                    leader.recovered = leader.recovered.max(reported);
                 }
                 taken
             }
@@ -237,7 +244,7 @@ impl MultiPaxos {
         match taken {
             None => return,
             Some(Taken::AskAfter(next)) => {
-                // The acceptor has promised: no lease stands against that any more.
+                // The acceptor has already promised, so no lease needs to be released.
                 self.ask_promise(from, next, Ballot::ZERO, effects);
             }
             Some(Taken::Complete | Taken::Known) => {}
@@ -249,12 +256,13 @@ impl MultiPaxos {
         for (_, run) in page.accepted {
             self.learn(run, known, effects);
         }
-        self.doubt_promises(Some(from));
-        self.take_office_if_elected(effects);
+        self.discard_stale_promises(Some(from));
+        self.become_leader_if_elected(effects);
     }
 
-    /// A candidate that learns of other members counts no promise from before, except that of `newest`.
-    pub(crate) fn doubt_promises(&mut self, newest: Option<NodeId>) {
+    /// After learning of a membership change, a candidate discards all promises except the one from
+    /// `newest`.
+    pub(crate) fn discard_stale_promises(&mut self, newest: Option<NodeId>) {
         if self.group_changed
             && let Role::Candidate(promises) = &mut self.role
         {
@@ -262,8 +270,9 @@ impl MultiPaxos {
         }
     }
 
-    /// The acceptor's snapshot covers what was asked about: its promise counts once that snapshot is
-    /// here. A leader that still needs promises cannot install a snapshot, and steps down.
+    /// The acceptor has trimmed the requested slots. Its promise counts only after its snapshot is
+    /// installed here. A leader cannot install a snapshot, so it steps down if it still needs
+    /// promises.
     pub(crate) fn on_trimmed(
         &mut self,
         from: NodeId,
@@ -291,7 +300,7 @@ impl MultiPaxos {
     ) {
         let mine = ballot == self.promised && ballot.node == self.config.node;
         if mine && promised > ballot && promised.is_sound() {
-            self.pulse.outrank(promised);
+            self.heartbeats.outrank(promised);
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(effects);
             }
@@ -299,18 +308,18 @@ impl MultiPaxos {
     }
 
     pub(crate) fn own_promise_durable(&mut self, effects: &mut Effects<Self>) {
-        if self.since.is_durable() {
-            self.take_office_if_elected(effects);
+        if self.promise_record.is_durable() {
+            self.become_leader_if_elected(effects);
         }
     }
 
-    pub(crate) fn take_office_if_elected(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn become_leader_if_elected(&mut self, effects: &mut Effects<Self>) {
         let node = self.config.node;
-        let own = self.since.is_durable().then_some(node);
+        let own = self.promise_record.is_durable().then_some(node);
         let Role::Candidate(promises) = &mut self.role else {
             return;
         };
-        // Without the own promise nothing is proposed: a leader is its own first acceptor.
+        // The leader is also an acceptor, so its own promise must be durable before it proposes.
         if own.is_none() || !promises.are_enough(&self.group, own) {
             return;
         }
@@ -328,7 +337,7 @@ impl MultiPaxos {
         let promises = core::mem::replace(promises, Box::new(none));
         let leader = Leader::new(promises, self.chosen, effects.durable());
         self.role = Role::Leader(Box::new(leader));
-        self.meet_acceptors();
+        self.sync_acceptors();
         self.renew_lease();
         self.recover_slots(effects);
     }

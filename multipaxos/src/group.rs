@@ -1,9 +1,9 @@
-//! Membership of the group, slot by slot [Lamport01 §3].
+//! The membership of each slot [Lamport01 §3].
 //!
-//! An entry about members in slot c governs the slots from c + α on, and a leader proposes in a slot
-//! only when it knows everything up to α slots below it as chosen. So it knows for certain which voters
-//! decide that slot, and every slot is an instance of consensus with one fixed group: nothing is asked
-//! of two groups that follow each other, not even that they share a member.
+//! A membership entry in slot c takes effect in slot c + α, and a leader proposes in a slot only
+//! when it knows that all slots at least α below it are chosen. The leader thus knows the slot's
+//! voters for certain, and every slot is a consensus instance with one fixed configuration.
+//! Consecutive configurations need not overlap at all.
 //!
 //! ```text
 //!   chosen c: {2, 3, 4} from c + α on             α = 4
@@ -19,7 +19,7 @@ use consensus_core::{
     contract::replicated_log::{Manifest, Membership},
 };
 
-/// So many memberships are remembered although they decide nothing any more.
+/// Number of memberships that are retained, including those that no longer decide any slot.
 const KEPT: usize = 64;
 
 /// The membership in one chosen entry.
@@ -27,7 +27,7 @@ const KEPT: usize = 64;
 struct Decided {
     entry: Index,
     members: Membership,
-    /// The first slot that they decide.
+    /// The first slot that this membership decides.
     from: Index,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
-    /// The voters of `members`, which decide slots from `from` on.
+    /// The voters of `members`, which decide the slots starting at `from`.
     pub(crate) fn of(members: &Membership, from: Index, options: &Options) -> Self {
         let voters = members.voters.iter().map(|member| member.node);
         let members = Members::new(voters).expect("a membership is validated before it is decided");
@@ -55,26 +55,26 @@ impl Configuration {
         self.quorums.members().contains(node)
     }
 
-    /// Whether at least `size` voters are among those for whom `agrees` holds.
+    /// Whether `agrees` holds for at least `size` voters.
     pub(crate) fn has_enough(&self, size: usize, mut agrees: impl FnMut(NodeId) -> bool) -> bool {
         let voters = self.quorums.members().iter();
         voters.filter(|voter| agrees(*voter)).count() >= size
     }
 
-    /// Whether those for whom `is_there` holds are enough for either phase.
-    pub(crate) fn can_decide(&self, is_there: impl FnMut(NodeId) -> bool) -> bool {
+    /// Whether the voters for which `is_reachable` holds form a quorum of both phases.
+    pub(crate) fn can_decide(&self, is_reachable: impl FnMut(NodeId) -> bool) -> bool {
         let size = self.quorums.phase1_size().max(self.quorums.phase2_size());
-        self.has_enough(size, is_there)
+        self.has_enough(size, is_reachable)
     }
 }
 
-/// The sizes chosen by the operator where they fit so many members, else majorities: the same on every
-/// node.
+/// The configured quorum sizes if they are valid for this number of members, otherwise majorities.
+/// Every node computes the same result.
 pub(crate) fn quorums(members: Members, options: &Options) -> Flexible {
     quorums_of(members, (options.phase1, options.phase2))
 }
 
-/// The same, for the sizes of phase 1 and phase 2.
+/// Like [`quorums`], with explicit sizes for phase 1 and phase 2.
 pub(crate) fn quorums_of(members: Members, sizes: (Option<usize>, Option<usize>)) -> Flexible {
     let majority = consensus_core::majority(members.count());
     let phase1 = sizes.0.unwrap_or(majority);
@@ -82,7 +82,7 @@ pub(crate) fn quorums_of(members: Members, sizes: (Option<usize>, Option<usize>)
     Flexible::new(members.clone(), phase1, phase2).unwrap_or_else(|_| Flexible::majority(members))
 }
 
-/// Former members are not reached any more, and their contexts may be long.
+/// Drops the contexts, which may be large and are not needed to contact former members.
 fn without_contexts(members: &Membership) -> Membership {
     let mut bare = members.clone();
     let all = bare.voters.iter_mut().chain(&mut bare.learners);
@@ -90,14 +90,14 @@ fn without_contexts(members: &Membership) -> Membership {
     bare
 }
 
-/// Everything that is known as decided about members.
+/// All memberships that are known to be chosen.
 ///
-/// Invariant: what governs the slots `chosen + 1 ..= chosen + α` is in `active`; entries up to
-/// `chosen` alone determine it.
+/// Invariant: `active` holds the configurations of the slots `chosen + 1 ..= chosen + α`, and
+/// depends only on entries up to `chosen`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Group {
-    /// The memberships since the newest snapshot, and earlier ones: whether a disk may be replaced depends on them. The next
-    /// snapshot names them all.
+    /// The memberships since the newest snapshot, plus earlier ones, which readmission needs to
+    /// check whether a disk may be replaced. The next snapshot lists them all.
     decided: Vec<Decided>,
     active: Vec<Configuration>,
 }
@@ -115,7 +115,7 @@ impl Group {
         }
     }
 
-    /// The group as of a snapshot, which [`as_of`](Self::as_of) has described.
+    /// Restores the memberships that [`as_of`](Self::as_of) put into a snapshot's manifest.
     pub(crate) fn restored(manifest: &Manifest, options: &Options) -> Self {
         let mut group = Self::new(manifest.members.clone(), options);
         group.decided[0].entry = manifest.index;
@@ -125,13 +125,14 @@ impl Group {
         group.chosen(manifest.index);
         let next = manifest.index.next();
         if group.decided.get(1).is_some_and(|d| d.from <= next) {
-            // Earlier memberships are named, and behind them the present one with its own entry.
+            // The list already has the current membership, with its real entry index, after the
+            // earlier ones.
             group.decided.remove(0);
         }
         group
     }
 
-    /// The chosen `entry` contains these members.
+    /// Records that the chosen `entry` contains `members`.
     pub(crate) fn decide(&mut self, entry: Index, members: Membership, options: &Options) {
         let decided = Decided {
             entry,
@@ -147,7 +148,8 @@ impl Group {
         self.decided.push(decided);
     }
 
-    /// Every slot up to `chosen` is chosen: drops the groups that decided only those. Returns whether there were any.
+    /// Drops the configurations that decide only slots up to `chosen`. Returns whether there were
+    /// any.
     #[inline]
     pub(crate) fn chosen(&mut self, chosen: Index) -> bool {
         let before = self.active.len();
@@ -157,7 +159,7 @@ impl Group {
         self.active.len() < before
     }
 
-    /// Whether a slot not yet chosen has another group than the next one.
+    /// Whether a chosen membership has yet to take effect.
     #[inline]
     pub(crate) const fn is_changing(&self) -> bool {
         self.active.len() > 1
@@ -169,14 +171,14 @@ impl Group {
         &self.active[0]
     }
 
-    /// The last slot that those voters decide, as far as is known.
+    /// The last slot that [`next`](Self::next) is known to decide.
     #[inline]
     pub(crate) fn next_through(&self) -> Index {
         let following = self.active.get(1);
         following.map_or(Index(u64::MAX), |following| following.from.previous())
     }
 
-    /// The groups that decide the slots not yet chosen, in the order of the slots.
+    /// The configurations of the slots not yet chosen, in slot order.
     #[inline]
     pub(crate) fn active(&self) -> &[Configuration] {
         &self.active
@@ -189,15 +191,15 @@ impl Group {
             .any(|configuration| configuration.has(node))
     }
 
-    /// The last slot that a leader at `node` may propose in: without limit, unless it loses its vote
-    /// for good.
+    /// The last slot in which `node` may propose as leader. Unlimited, unless a pending change
+    /// removes its vote.
     pub(crate) fn leaves_after(&self, node: NodeId) -> Index {
         let last = self.active.iter().rposition(|c| c.has(node));
         let following = last.and_then(|last| self.active.get(last + 1));
         following.map_or(Index(u64::MAX), |following| following.from.previous())
     }
 
-    /// Up to where slots have to be filled for the newest decision to hold.
+    /// The last slot that must be filled for the newest membership to take effect.
     pub(crate) fn fill_through(&self) -> Index {
         self.active[self.active.len() - 1].from.previous()
     }
@@ -217,7 +219,7 @@ impl Group {
         voters.into_iter()
     }
 
-    /// The newest decision.
+    /// The newest chosen membership and the index of its entry.
     pub(crate) fn newest(&self) -> (Index, &Membership) {
         let newest = &self.decided[self.decided.len() - 1];
         (newest.entry, &newest.members)
@@ -241,16 +243,18 @@ impl Group {
         pairs.map(|pair| (&pair[0].members, pair[1].from.previous()))
     }
 
-    /// The last slot that a group decided of which nothing is known any more; none if there is no such group.
+    /// The last slot decided by a membership that is no longer retained. `None` if the history is
+    /// complete.
     pub(crate) fn forgotten_through(&self) -> Option<Index> {
         let oldest = &self.decided[0];
-        // One from a snapshot governs the slot after it, and may have governed some before.
+        // A membership from a snapshot decides the slot after the snapshot, and possibly earlier
+        // ones.
         let before = oldest.from.previous().max(oldest.entry);
         (oldest.entry != Index::ZERO).then_some(before)
     }
 
-    /// The entry that has taken `node` in, if that is known and it was not there from the beginning. What the node
-    /// reported before is of another disk.
+    /// The entry that last added `node`; zero for an initial member or if unknown. The node's
+    /// reports from before that entry came from another disk.
     pub(crate) fn admitted(&self, node: NodeId) -> Index {
         let has = |decided: &Decided| decided.members.nodes().contains(&node);
         let mut pairs = self.decided.windows(2).rev();
@@ -258,7 +262,8 @@ impl Group {
         admitted.map_or(Index::ZERO, |pair| pair[1].entry)
     }
 
-    /// The newest decision as reported to an application: voters that still decide older slots are outgoing.
+    /// The newest membership as reported to the application. Voters that still decide earlier slots
+    /// are listed as outgoing.
     pub(crate) fn announced(&self) -> (Index, Box<Membership>) {
         let (entry, newest) = self.newest();
         let mut members = Box::new(newest.clone());
@@ -277,17 +282,19 @@ impl Group {
         (entry, members)
     }
 
-    /// The membership that decides the slot after `index`, and those that were decided by then and hold
-    /// later. `index` is chosen and not older than the newest snapshot.
+    /// Returns the membership that decides the slot after `index`, and the memberships chosen by
+    /// then that take effect later. `index` must be chosen and not older than the newest snapshot.
     ///
-    /// Where earlier memberships are known, the second list begins with them and the present one. The first release reads
-    /// such a list too: it finds the same groups for the slots after `index`.
+    /// If earlier memberships are known, the list begins with them and the current one. The first
+    /// release can read such a list, and derives the same configurations for the slots after
+    /// `index`.
     pub(crate) fn as_of(&self, index: Index) -> (Membership, Vec<(Index, Membership)>) {
         let holds = self.decided.iter().rposition(|d| d.from <= index.next());
         let holds = holds.unwrap_or(0);
         let mut others = Vec::new();
         let earlier = self.decided[..=holds].windows(2).map(|pair| {
-            // One from a snapshot stands there with the snapshot's index, which may lie behind the next entry.
+            // A membership from a snapshot has the snapshot's index, which may exceed the next
+            // entry's.
             let entry = pair[0].entry.min(pair[1].entry.previous());
             (entry, without_contexts(&pair[0].members))
         });
@@ -302,7 +309,7 @@ impl Group {
         (present.members.clone(), others)
     }
 
-    /// A snapshot at `index` contains a membership: of those before it, only the last ones are kept.
+    /// Called after a snapshot at `index`. Drops the oldest superseded memberships beyond [`KEPT`].
     pub(crate) fn forget(&mut self, index: Index) {
         let holds = self.decided.iter().rposition(|d| d.from <= index.next());
         let surplus = self.decided.len().saturating_sub(KEPT);

@@ -1,9 +1,10 @@
-//! Heartbeat rounds between all nodes, and which of them should lead.
+//! Heartbeat rounds between all nodes, and the choice of a candidate.
 //!
-//! A node leads once it has promises from a phase 1 quorum; that alone is safe (`election.rs`).
-//! *Which* node should try is decided as in Omni-Paxos [Ng23 §5]: a node that reaches a quorum, both ways,
-//! campaigns when it sees no leader that reaches one too. It sees a leader that it hears itself, or that a peer
-//! reports to have heard directly. Such a report is not passed on, or it could circulate for ever.
+//! Safety needs only that a leader has promises from a phase 1 quorum (`election.rs`). *Which* node
+//! campaigns is decided as in Omni-Paxos [Ng23 §5]: a node with two-way connectivity to a quorum
+//! campaigns if it sees no leader with such connectivity. It sees a leader that it hears directly,
+//! or that a peer reports having heard directly. Such reports are not forwarded, because they could
+//! circulate forever.
 //!
 //! ```text
 //!   quorum lost            chain                 what the others see
@@ -15,10 +16,10 @@
 //! ```
 
 use crate::{
-    agreed,
     group::Group,
     message::Message,
     node::{MultiPaxos, Role, Timer},
+    settings_check,
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use consensus_core::{
@@ -26,25 +27,25 @@ use consensus_core::{
     rest,
 };
 
-/// Heartbeat rounds without an answer after which a peer counts as unreachable. Two, so that an answer
-/// may take a whole round to arrive.
+/// Heartbeat rounds without a response after which a peer counts as unreachable. Two, so that a
+/// response may take a whole round to arrive.
 const ROUNDS: u64 = 2;
-/// How often a candidate repeats a question before the entries sent to it are taken for lost.
+/// Repeats of a prepare after which the entries sent in response are presumed lost.
 const REPEATS: u8 = 2;
 
-/// A peer's last answer to a heartbeat.
+/// A peer's latest heartbeat response.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Heard {
+struct PeerStatus {
     peer: NodeId,
-    /// Rounds since it last answered.
+    /// Rounds since that response.
     ago: u64,
     promised: Ballot,
     leader: Ballot,
     chosen: Index,
 }
 
-impl Heard {
-    const fn not_yet(peer: NodeId) -> Self {
+impl PeerStatus {
+    const fn unheard(peer: NodeId) -> Self {
         Self {
             peer,
             ago: ROUNDS,
@@ -55,28 +56,28 @@ impl Heard {
     }
 }
 
-/// The heartbeat of one node.
+/// A node's heartbeat and failure detection state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct HeartbeatState {
     pub(crate) round: u64,
-    peers: Vec<Heard>,
-    /// Reached a quorum in the last rounds, both ways.
+    peers: Vec<PeerStatus>,
+    /// This node had two-way connectivity to a quorum in the last rounds.
     pub(crate) connected: bool,
-    /// A leader's own message came since the last round.
-    pub(crate) leader_spoke: bool,
-    /// What the candidate of the promised ballot asked about last, and whether that was news since the
-    /// last round: a candidate that makes progress is not disturbed by another campaign.
+    /// A message from the leader itself arrived in this round.
+    pub(crate) heard_from_leader: bool,
+    /// The ballot and position of the candidate's latest prepare. The next field says whether they
+    /// advanced in this round: this node does not campaign against a candidate that makes progress.
     candidate: (Ballot, Index),
-    candidate_gets_on: bool,
-    /// When entries that were sent to the candidate are sent once more.
-    told_again: Backoff,
-    /// The timer to campaign is set.
+    candidate_advanced: bool,
+    /// Limits how often a promise page is resent to the candidate.
+    resend_backoff: Backoff,
+    /// The campaign timer is set.
     pub(crate) armed: bool,
-    /// What was chosen when the last rounds ended, the newest first.
+    /// The chosen index at the end of each of the last rounds, newest first.
     chosen: [Index; 3],
-    /// It has let the others go first once, for it lags far behind.
+    /// This node lags far behind and has postponed its campaign once.
     yielded: bool,
-    /// The nodes whose last heartbeat had other settings than this node.
+    /// The peers whose last heartbeat carried different settings.
     pub(crate) others: BTreeSet<NodeId>,
     /// Nodes that sent a heartbeat in this round, and that this node's membership does not list.
     unlisted: BTreeSet<NodeId>,
@@ -84,16 +85,16 @@ pub(crate) struct Pulse {
     pub(crate) asks_only_listed: bool,
 }
 
-impl Pulse {
+impl HeartbeatState {
     pub(crate) fn new(group: &Group, node: NodeId) -> Self {
-        let mut pulse = Self {
+        let mut heartbeats = Self {
             round: 0,
             peers: Vec::new(),
             connected: false,
-            leader_spoke: false,
+            heard_from_leader: false,
             candidate: (Ballot::ZERO, Index::ZERO),
-            candidate_gets_on: false,
-            told_again: Backoff::new(REPEATS),
+            candidate_advanced: false,
+            resend_backoff: Backoff::new(REPEATS),
             armed: false,
             chosen: [Index::ZERO; 3],
             yielded: false,
@@ -101,54 +102,55 @@ impl Pulse {
             unlisted: BTreeSet::new(),
             asks_only_listed: false,
         };
-        pulse.meet(&group.nodes(), node);
-        pulse
+        heartbeats.sync_members(&group.nodes(), node);
+        heartbeats
     }
 
-    /// From now on `node` sends its heartbeats to these nodes.
-    pub(crate) fn meet(&mut self, nodes: &BTreeSet<NodeId>, node: NodeId) {
+    /// Sets the peers to which `node` sends heartbeats.
+    pub(crate) fn sync_members(&mut self, nodes: &BTreeSet<NodeId>, node: NodeId) {
         let others = nodes.iter().filter(|peer| **peer != node);
         let peers = others.map(|peer| {
             let known = self.peers.iter().find(|heard| heard.peer == *peer);
-            known.cloned().unwrap_or(Heard::not_yet(*peer))
+            known.cloned().unwrap_or(PeerStatus::unheard(*peer))
         });
         self.peers = peers.collect();
     }
 
-    /// `node` has sent no sign of life, or of leadership.
+    /// Marks `node` as unreachable, and forgets the leader that it reported.
     pub(crate) fn lose(&mut self, node: NodeId) {
-        self.leader_spoke = false;
+        self.heard_from_leader = false;
         for heard in self.peers.iter_mut().filter(|heard| heard.peer == node) {
             (heard.ago, heard.leader) = (ROUNDS, Ballot::ZERO);
         }
     }
 
-    /// The peers for which `is_there` holds have just answered, and no others.
-    pub(crate) fn hear_only(&mut self, is_there: impl Fn(NodeId) -> bool) {
+    /// Marks the peers for which `is_reachable` holds as reachable, and all others as unreachable.
+    pub(crate) fn set_reachable(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
         for heard in &mut self.peers {
-            heard.ago = if is_there(heard.peer) { 0 } else { ROUNDS };
+            heard.ago = if is_reachable(heard.peer) { 0 } else { ROUNDS };
         }
     }
 
-    /// What `peer` knew as chosen when it last answered, if that was lately.
+    /// The chosen index that `peer` reported, if it responded recently.
     pub(crate) fn chosen_at(&self, peer: NodeId) -> Option<Index> {
-        let heard = self.lately().find(|heard| heard.peer == peer);
+        let heard = self.recent().find(|heard| heard.peer == peer);
         heard.map(|heard| heard.chosen)
     }
 
-    /// The last slot that `peer` has ever reported as chosen, however long ago; zero if it has reported nothing.
+    /// The highest chosen index that `peer` has ever reported; zero if none.
     pub(crate) fn reported(&self, peer: NodeId) -> Index {
         let heard = self.peers.iter().find(|heard| heard.peer == peer);
         heard.map_or(Index::ZERO, |heard| heard.chosen)
     }
 
-    /// Whether `peer` has ever reported a promise of `ballot` or above, and everything up to `index` as chosen.
-    pub(crate) fn has_noted(&self, peer: NodeId, ballot: Ballot, index: Index) -> bool {
+    /// Whether `peer` has ever reported a promise of at least `ballot` and a chosen index of at
+    /// least `index`.
+    pub(crate) fn has_reported(&self, peer: NodeId, ballot: Ballot, index: Index) -> bool {
         let mut heard = self.peers.iter().filter(|heard| heard.peer == peer);
         heard.any(|heard| heard.promised >= ballot && heard.chosen >= index)
     }
 
-    /// To whom heartbeats go.
+    /// The recipients of heartbeats.
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.peers.iter().map(|heard| heard.peer)
     }
@@ -158,21 +160,21 @@ impl Pulse {
         self.peers.iter().any(|heard| heard.peer == node)
     }
 
-    fn lately(&self) -> impl Iterator<Item = &Heard> + '_ {
+    fn recent(&self) -> impl Iterator<Item = &PeerStatus> + '_ {
         self.peers.iter().filter(|heard| heard.ago < ROUNDS)
     }
 
-    /// The newest leader that a peer reports. Reports of `node` itself are ignored: it led before it
-    /// was outranked or went down, and those peers have not noticed.
+    /// The newest leader that a peer reports. Ignores reports that name `node` itself: those peers
+    /// have not noticed that it was preempted or restarted.
     fn leader(&self, node: NodeId) -> Ballot {
-        let spoken_of = self.lately().map(|heard| heard.leader);
+        let spoken_of = self.recent().map(|heard| heard.leader);
         let others = spoken_of.filter(|leader| leader.node != node);
         others.max().unwrap_or_default()
     }
 
-    /// Whether the leader of `ballot` has reported that itself.
-    fn heard_itself(&self, ballot: Ballot) -> bool {
-        self.lately()
+    /// Whether the owner of `ballot` has itself recently reported that it leads.
+    fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
+        self.recent()
             .any(|heard| heard.peer == ballot.node && heard.leader == ballot)
     }
 
@@ -182,7 +184,8 @@ impl Pulse {
         promised.max().unwrap_or_default()
     }
 
-    /// A peer keeps this node's ballot out by the promise `promised`: the next campaign outranks it.
+    /// Records the promise that made a peer reject this node's ballot, so that the next campaign
+    /// exceeds it.
     pub(crate) fn outrank(&mut self, promised: Ballot) {
         let mut peers = self.peers.iter_mut();
         if let Some(heard) = peers.find(|heard| heard.peer == promised.node) {
@@ -190,20 +193,21 @@ impl Pulse {
         }
     }
 
-    /// The candidate of `ballot` asks what was accepted after `after`. Returns whether that is news.
+    /// Records a prepare for the slots after `after`. Returns whether it is new rather than a
+    /// retry.
     pub(crate) fn candidate_asks(&mut self, ballot: Ballot, after: Index) -> bool {
-        let is_news = (ballot, after) > self.candidate;
-        if is_news {
+        let is_new = (ballot, after) > self.candidate;
+        if is_new {
             self.candidate = (ballot, after);
-            self.candidate_gets_on = true;
-            self.told_again.answered();
+            self.candidate_advanced = true;
+            self.resend_backoff.answered();
         }
-        is_news
+        is_new
     }
 
-    /// Whether the candidate, which has asked the same before, gets the entries once more.
-    pub(crate) fn answers_again(&mut self) -> bool {
-        self.told_again.is_due()
+    /// Whether to resend the entries in response to a retried prepare.
+    pub(crate) fn should_resend(&mut self) -> bool {
+        self.resend_backoff.is_due()
     }
 }
 
@@ -212,12 +216,12 @@ impl MultiPaxos {
     /// A planted bug: a lagging node catches up only from the members that its own log lists.
     #[cfg(feature = "faults")]
     pub const fn ask_only_listed_members(&mut self) {
-        self.pulse.asks_only_listed = true;
+        self.heartbeats.asks_only_listed = true;
     }
 
     pub(crate) fn start(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.since.settle(effects.durable());
-        self.grant_anew(now);
+        self.promise_record.settle(effects.durable());
+        self.grant_after_restart(now);
         let (index, members) = self.group.announced();
         effects.emit(Event::MembersChanged { index, members });
         if let Some(manifest) = &self.snapshot {
@@ -226,29 +230,29 @@ impl MultiPaxos {
         self.begin_round(effects);
     }
 
-    /// Heartbeats wait for the disk: a node whose disk hangs falls silent.
+    /// Sends heartbeats. They wait for pending writes, so a node with a hung disk falls silent.
     pub(crate) fn begin_round(&mut self, effects: &mut Effects<Self>) {
-        self.pulse.round += 1;
-        let offers_rest = self.offers_rest(self.pulse.round);
-        let round = if offers_rest {
-            rest::offer(self.pulse.round)
+        self.heartbeats.round += 1;
+        let offers_quiescence = self.offers_quiescence(self.heartbeats.round);
+        let round = if offers_quiescence {
+            rest::offer(self.heartbeats.round)
         } else {
-            self.pulse.round
+            self.heartbeats.round
         };
         if self.config.options.elections {
             let heartbeat = self.heartbeat(round);
-            for heard in &mut self.pulse.peers {
+            for heard in &mut self.heartbeats.peers {
                 heard.ago = (heard.ago + 1).min(ROUNDS);
                 effects.send(heard.peer, heartbeat.clone());
             }
-            for node in core::mem::take(&mut self.pulse.unlisted) {
+            for node in core::mem::take(&mut self.heartbeats.unlisted) {
                 effects.send(node, heartbeat.clone());
             }
         }
         let heartbeat = self.config.options.heartbeat;
         effects.set_timer(Timer::Heartbeat, heartbeat..=heartbeat + heartbeat / 8);
-        if offers_rest {
-            self.rest_if_all_accept(effects);
+        if offers_quiescence {
+            self.quiesce_if_all_accept(effects);
         }
     }
 
@@ -257,10 +261,10 @@ impl MultiPaxos {
             return;
         }
         self.note_unlisted(from);
-        let (offers_rest, round) = (rest::is_offer(round), agreed::number(round));
-        let accepts = offers_rest && self.accepts_rest(from, round, effects);
+        let (offers_quiescence, round) = (rest::is_offer(round), settings_check::number(round));
+        let accepts = offers_quiescence && self.accepts_quiescence(from, round, effects);
         if !accepts {
-            self.rest_ends_with(from, round, effects);
+            self.unquiesce_after_round(from, round, effects);
         }
         let round = if accepts {
             rest::acceptance(round)
@@ -268,10 +272,14 @@ impl MultiPaxos {
             round
         };
         let leader = match self.role {
-            Role::Leader(_) if self.pulse.connected => self.promised,
+            Role::Leader(_) if self.heartbeats.connected => self.promised,
             Role::Leader(_) => Ballot::ZERO,
             // Only what this node has heard from the leader itself is reported.
-            _ if self.pulse.leader_spoke || self.pulse.heard_itself(self.leader) => self.leader,
+            _ if self.heartbeats.heard_from_leader
+                || self.heartbeats.confirmed_by_leader(self.leader) =>
+            {
+                self.leader
+            }
             _ => Ballot::ZERO,
         };
         effects.send(
@@ -286,14 +294,14 @@ impl MultiPaxos {
     }
 
     /// All members that a lagging node lists may have been replaced. The current members list this
-    /// node and send it heartbeats, so it asks them how far they are, and fetches from them. A node
+    /// node and send it heartbeats, so it asks for their chosen index and fetches from them. A node
     /// that hears its leader does not ask: the sender is then a removed node that still runs.
     fn note_unlisted(&mut self, node: NodeId) {
-        if self.pulse.knows(node) || self.pulse.asks_only_listed {
+        if self.heartbeats.knows(node) || self.heartbeats.asks_only_listed {
             return;
         }
         if !self.leader_known().is_some_and(|leader| self.hears(leader)) {
-            self.pulse.unlisted.insert(node);
+            self.heartbeats.unlisted.insert(node);
         }
     }
 
@@ -305,15 +313,17 @@ impl MultiPaxos {
         chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        // The first release sends back the whole heartbeat's.
-        let (accepts_rest, round) = (rest::is_acceptance(round), agreed::number(round));
-        let now = self.pulse.round;
+        // The first release echoes the round together with the settings bits.
+        let (accepts_quiescence, round) =
+            (rest::is_acceptance(round), settings_check::number(round));
+        let now = self.heartbeats.round;
         let sound = [promised, leader]
             .iter()
             .all(|ballot| *ballot == Ballot::ZERO || ballot.is_sound());
-        // Rounds are as long as the links between voters want them: a learner may be too far away to answer in time. No
-        // election depends on when it does. But the leader that it reports may be lost by now; and the disk too, unless
-        // the answer shows that it knows of the learner's admission.
+        // The round length is tuned to the links between voters, so a distant learner may always
+        // respond late. Accept its late response, since no election depends on it. But ignore the
+        // leader that it reports, which may have failed since. Also require that it knows its own
+        // admission: otherwise the response may come from a lost disk.
         let is_late = now.saturating_sub(round) >= ROUNDS;
         let holds = || !self.group.is_voter(from) && chosen >= self.group.admitted(from);
         if round > now || !sound || is_late && !holds() {
@@ -323,7 +333,7 @@ impl MultiPaxos {
             true => (0, Ballot::ZERO),
             false => (now - round, leader),
         };
-        if let Some(heard) = self.pulse.peers.iter_mut().find(|h| h.peer == from) {
+        if let Some(heard) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
             heard.ago = heard.ago.min(ago);
             (heard.promised, heard.leader) = (heard.promised.max(promised), led_by);
             heard.chosen = heard.chosen.max(chosen);
@@ -334,32 +344,35 @@ impl MultiPaxos {
             && let Role::Leader(leader) = &mut self.role
             && let Some(window) = leader.window(from)
         {
-            // It was away when this node began to lead, and has heard of it from others alone.
+            // The peer missed this node's election, and knows of it only through other peers.
             window.announced = None;
         }
         let agrees = (promised, leader, chosen) == (self.promised, self.promised, self.chosen);
-        self.on_rest_answer((from, round, accepts_rest && agrees), effects);
+        self.on_quiesce_response((from, round, accepts_quiescence && agrees), effects);
     }
 
     pub(crate) fn on_round_over(&mut self, effects: &mut Effects<Self>) {
-        // A follower that has rested for long makes sure that its leader lives. A leader at rest has cancelled this.
+        // A follower that has been quiesced for long checks that its leader is alive. A quiesced
+        // leader has cancelled this timer.
         if self.wake_follower(effects) || self.is_resting() {
             return;
         }
-        let [before, earlier, oldest] = self.pulse.chosen;
-        self.pulse.chosen = [self.chosen, before, earlier];
+        let [before, earlier, oldest] = self.heartbeats.chosen;
+        self.heartbeats.chosen = [self.chosen, before, earlier];
         if self.chosen_recorded < self.chosen && before == self.chosen {
-            // A node that restarts without knowing that its last entries are chosen asks for them, and would be sent a
-            // snapshot where they are trimmed. Once nothing more is chosen, for the record costs a sync.
+            // Record the chosen index. Otherwise this node would fetch its last entries after a
+            // restart, and get a snapshot if they were trimmed. The record costs a sync, so wait
+            // until the group is idle.
             self.record_chosen(effects);
         }
-        self.pulse.connected =
-            !self.config.options.elections || self.reaches_quorums() || self.gets_on_since(oldest);
-        let spoke = core::mem::take(&mut self.pulse.leader_spoke);
+        self.heartbeats.connected = !self.config.options.elections
+            || self.reaches_quorums()
+            || self.has_advanced_since(oldest);
+        let spoke = core::mem::take(&mut self.heartbeats.heard_from_leader);
         let votes = self.is_voter();
         match &self.role {
             Role::Leader(_) => self.reconsider_leading(effects),
-            Role::Candidate(_) if self.pulse.connected && votes => self.ask_promises(effects),
+            Role::Candidate(_) if self.heartbeats.connected && votes => self.ask_promises(effects),
             Role::Candidate(_) => self.become_follower(effects),
             Role::Follower => self.look_for_leader(spoke, effects),
         }
@@ -368,89 +381,94 @@ impl MultiPaxos {
         self.begin_round(effects);
     }
 
-    /// Whether this node reaches enough voters for either phase, in every group that decides slots not yet chosen.
+    /// Whether this node reaches a quorum of both phases in every configuration with slots not yet
+    /// chosen.
     pub(crate) fn reaches_quorums(&self) -> bool {
         let mut active = self.group.active().iter();
         active.all(|configuration| configuration.can_decide(|voter| self.hears(voter)))
     }
 
-    /// Whether this node leads, has had more than `chosen` chosen, and has that much on its own disk. Under load a heartbeat and its
-    /// answer each wait for a disk, and may come too late although a quorum accepts all the time.
-    fn gets_on_since(&self, chosen: Index) -> bool {
-        matches!(&self.role, Role::Leader(leader) if self.chosen > chosen && leader.own >= chosen)
+    /// Whether this node leads, has advanced past `chosen`, and has `chosen` durable locally. Under
+    /// load, a heartbeat and its response each wait for a disk, and may be late although a quorum
+    /// keeps accepting.
+    fn has_advanced_since(&self, chosen: Index) -> bool {
+        matches!(&self.role, Role::Leader(leader) if self.chosen > chosen && leader.persisted_index >= chosen)
     }
 
-    /// Whether `node` has answered lately, or is this one.
+    /// Whether `node` has responded recently, or is this node.
     pub(crate) fn hears(&self, node: NodeId) -> bool {
-        node == self.config.node || self.pulse.lately().any(|heard| heard.peer == node)
+        node == self.config.node || self.heartbeats.recent().any(|heard| heard.peer == node)
     }
 
-    /// Whether `node` has everything that this leader has taken over, and all that was chosen since but the newest.
-    /// Its last report may be two rounds old.
+    /// Whether `node` knows as chosen all slots that this leader recovered, and all that were
+    /// chosen before the last rounds. Its latest report may be two rounds old.
     pub(crate) fn keeps_up(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
-        // Without elections there are no heartbeats to be answered.
+        // Without elections there are no heartbeats, and thus no reports.
         let reports = self.config.options.elections && node != self.config.node;
-        let [.., chosen] = self.pulse.chosen;
-        !reports || self.pulse.chosen_at(node) >= Some(chosen.max(leader.recovered))
+        let [.., chosen] = self.heartbeats.chosen;
+        !reports || self.heartbeats.chosen_at(node) >= Some(chosen.max(leader.recovered))
     }
 
-    /// A leader that reaches no quorum steps down. So does one that learns of a higher promise, for the
-    /// node that gave it refuses this leader.
+    /// Steps down if no quorum is reachable, or if a peer reports a higher promise and would thus
+    /// reject this leader.
     fn reconsider_leading(&mut self, effects: &mut Effects<Self>) {
-        let outranked = self.pulse.lately().any(|h| h.promised > self.promised);
-        if outranked || !self.pulse.connected {
+        let outranked = self.heartbeats.recent().any(|h| h.promised > self.promised);
+        if outranked || !self.heartbeats.connected {
             return self.become_follower(effects);
         }
         self.leader_round_over(effects);
     }
 
     fn look_for_leader(&mut self, spoke: bool, effects: &mut Effects<Self>) {
-        let mut seen = self.pulse.leader(self.config.node);
+        let mut seen = self.heartbeats.leader(self.config.node);
         if spoke {
             seen = seen.max(self.leader);
         }
         self.leader = seen;
-        self.pulse.yielded &= seen == Ballot::ZERO;
-        let hopes = core::mem::take(&mut self.pulse.candidate_gets_on);
-        let idle =
-            hopes || !self.pulse.connected || !self.config.options.elections || !self.is_voter();
+        self.heartbeats.yielded &= seen == Ballot::ZERO;
+        let candidate_is_active = core::mem::take(&mut self.heartbeats.candidate_advanced);
+        let idle = candidate_is_active
+            || !self.heartbeats.connected
+            || !self.config.options.elections
+            || !self.is_voter();
         if seen != Ballot::ZERO || idle {
-            if core::mem::take(&mut self.pulse.armed) {
+            if core::mem::take(&mut self.heartbeats.armed) {
                 effects.cancel_timer(Timer::Campaign);
             }
-        } else if !core::mem::replace(&mut self.pulse.armed, true) {
+        } else if !core::mem::replace(&mut self.heartbeats.armed, true) {
             effects.set_timer(Timer::Campaign, self.config.options.campaign.clone());
         }
     }
 
-    /// Campaigns, but not while a lease lasts that this node has granted to another.
+    /// Campaigns, unless a lease that this node granted to another node is still valid.
     pub(crate) fn on_campaign_due(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.pulse.armed = false;
+        self.heartbeats.armed = false;
         if !matches!(self.role, Role::Follower) || self.leader != Ballot::ZERO {
             return;
         }
-        if self.is_bound(now, self.own, Ballot::ZERO) {
-            // Not until the lease is over: a driver may stretch a timer, and a lease is never stretched.
-            self.pulse.armed = true;
+        if self.is_bound(now, self.base_ballot, Ballot::ZERO) {
+            // Retry with the campaign delay instead of waiting out the lease: a driver may scale
+            // timers, but leases are never scaled.
+            self.heartbeats.armed = true;
             return effects.set_timer(Timer::Campaign, self.config.options.campaign.clone());
         }
-        if !self.pulse.yielded && self.lags_far_behind() {
-            // It would first have to learn all that it lacks. Another voter can lead at once.
-            (self.pulse.armed, self.pulse.yielded) = (true, true);
+        if !self.heartbeats.yielded && self.lags_far_behind() {
+            // This node would have to catch up first. Give an up-to-date voter the chance to lead.
+            (self.heartbeats.armed, self.heartbeats.yielded) = (true, true);
             let longest = *self.config.options.campaign.end();
             return effects.set_timer(Timer::Campaign, longest..=2 * longest);
         }
-        self.pulse.yielded = false;
+        self.heartbeats.yielded = false;
         self.campaign(Ballot::ZERO, effects);
     }
 
-    /// Whether a voter that answers knows more entries as chosen than can be under way at once.
+    /// Whether a reachable voter's chosen index is more than α ahead of this node's.
     fn lags_far_behind(&self) -> bool {
         let far = self.chosen.0.saturating_add(self.config.options.alpha);
-        let mut others = self.pulse.lately();
+        let mut others = self.heartbeats.recent();
         others.any(|heard| heard.chosen.0 > far && self.group.is_voter(heard.peer))
     }
 
@@ -463,41 +481,43 @@ impl MultiPaxos {
     }
 
     #[inline]
-    pub(crate) fn tell_leader(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn report_leader(&mut self, effects: &mut Effects<Self>) {
         let ballot = match &self.role {
             Role::Leader(_) => self.promised,
             _ => self.leader,
         };
         // The steady state: the leader last reported still leads.
-        if !matches!(self.leader_told, Some((told, Some(_))) if told == ballot) {
-            self.tell_leader_of(ballot, effects);
+        if !matches!(self.reported_leader, Some((reported, Some(_))) if reported == ballot) {
+            self.report_leader_change(ballot, effects);
         }
     }
 
     #[cold]
-    fn tell_leader_of(&mut self, ballot: Ballot, effects: &mut Effects<Self>) {
-        let told = self.leader_told.map_or(Ballot::ZERO, |(told, _)| told);
-        // An older leader than the one reported before counts as none.
-        let (epoch, leader) = if ballot < told || ballot == Ballot::ZERO {
-            (told, None)
+    fn report_leader_change(&mut self, ballot: Ballot, effects: &mut Effects<Self>) {
+        let reported = self
+            .reported_leader
+            .map_or(Ballot::ZERO, |(reported, _)| reported);
+        // Report a leader older than the last reported one as no leader.
+        let (epoch, leader) = if ballot < reported || ballot == Ballot::ZERO {
+            (reported, None)
         } else {
             (ballot, Some(ballot.node))
         };
-        if self.leader_told == Some((epoch, leader)) {
+        if self.reported_leader == Some((epoch, leader)) {
             return;
         }
-        self.leader_told = Some((epoch, leader));
-        let told = Event::LeaderChanged {
+        self.reported_leader = Some((epoch, leader));
+        let event = Event::LeaderChanged {
             epoch: epoch.into(),
             leader,
         };
-        // While its disk hangs, an application must not take this node for the leader.
+        // Wait for the disk: the application must not treat a node with a hung disk as the leader.
         match leader {
-            Some(leader) if leader == self.config.node => effects.emit(told),
-            // It was elected: a quorum's disks hold its ballot.
-            Some(_) => effects.emit_early(told, Early::QuorumHolds),
-            // No disk has to hold that.
-            None => effects.emit_early(told, Early::Authority(Lsn::ZERO)),
+            Some(leader) if leader == self.config.node => effects.emit(event),
+            // The leader was elected, so its ballot is durable on a quorum.
+            Some(_) => effects.emit_early(event, Early::QuorumHolds),
+            // The absence of a leader depends on no durable state.
+            None => effects.emit_early(event, Early::Authority(Lsn::ZERO)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which memberships mean this node's disk: see [`consensus_core::admission`].
+//! Which memberships refer to this node's current disk: see [`consensus_core::admission`].
 //!
 //! The voters of a slot never change. A disk that joined later is therefore no acceptor of the
 //! slots before its admission, although the memberships of those slots may list its node ID:
@@ -40,20 +40,20 @@ impl MultiPaxos {
         self.admitted_at.is_some() && self.group.is_voter(self.config.node)
     }
 
-    /// Whether a leader that knows the slots up to `chosen` as chosen takes this node for its
-    /// current disk.
+    /// Whether a leader whose chosen index is `chosen` knows that this node's current disk was
+    /// admitted.
     #[inline]
     pub(crate) fn is_known_to_leader(&self, chosen: Index) -> bool {
         self.admitted_at.is_some_and(|index| index <= chosen)
     }
 
-    /// Whether this node may confirm the ballot of `leader`. If not, it asks how far the leader is:
-    /// an idle leader sends nothing that would show it.
+    /// Whether this node may confirm the ballot of `leader`. If not, it asks for the leader's
+    /// chosen index, which an idle leader would not send by itself.
     pub(crate) fn may_confirm(&self, leader: NodeId, effects: &mut Effects<Self>) -> bool {
-        let chosen = self.leader_chosen.max(self.pulse.reported(leader));
+        let chosen = self.leader_chosen.max(self.heartbeats.reported(leader));
         let may_confirm = self.is_known_to_leader(chosen);
         if !may_confirm && self.admitted_at.is_some() {
-            effects.send(leader, self.heartbeat(self.pulse.round));
+            effects.send(leader, self.heartbeat(self.heartbeats.round));
         }
         may_confirm
     }

@@ -1,5 +1,5 @@
-//! The safety properties of Multi-Paxos, by the papers' names, checked against what is on disk, what is
-//! sent and what is reported to applications.
+//! The safety properties of Multi-Paxos, named as in the papers. They are checked against durable
+//! records, sent messages and events delivered to applications.
 
 use crate::{
     config::{Config, Options},
@@ -38,10 +38,10 @@ struct Vote {
     acceptors: Tally,
 }
 
-/// The voters that decide the slots from one on.
+/// The voters that decide the slots starting at `from`.
 #[derive(Clone, Debug)]
-struct Reign {
-    /// The entry that contains them; zero for the founders.
+struct VoterRange {
+    /// The membership entry; zero for the initial members.
     entry: Index,
     from: Index,
     voters: Tally,
@@ -49,35 +49,36 @@ struct Reign {
     phase2: usize,
 }
 
-/// What a node has to find when it starts.
+/// The durable state that a node must recover after a restart.
 #[derive(Clone, Debug, Default)]
 struct Disk {
-    /// The incarnation that was last compared with it.
+    /// The last incarnation that was checked against this state.
     boot: Boot,
-    /// Everything up to here is part of a snapshot.
+    /// The last slot covered by a snapshot.
     covered: Index,
-    /// The slots after it that hold something.
+    /// The non-empty slots after `covered`.
     slots: BTreeSet<Index>,
 }
 
 /// The history of one cluster.
 #[derive(Clone, Debug)]
 pub struct MultiPaxosInvariants {
-    /// All nodes that may ever vote: the founders, learners among them, and others with low numbers, which may be added.
+    /// All nodes that may ever vote: the initial voters and learners, plus low node IDs that may be
+    /// added later.
     members: Members,
     options: Options,
-    /// In the order of the slots, by what a quorum's disks have accepted.
-    reigns: Vec<Reign>,
+    /// In slot order, derived from the membership entries that a quorum has durably accepted.
+    voter_ranges: Vec<VoterRange>,
     /// The highest ballot that each disk has promised.
     promised: BTreeMap<NodeId, Ballot>,
     /// The nodes whose disks have promised each ballot.
     promisers: BTreeMap<Ballot, Tally>,
-    /// What was proposed or accepted in each slot under each ballot.
+    /// The value proposed or accepted in each slot under each ballot.
     votes: BTreeMap<(Index, Ballot), Vote>,
     /// The value of each slot, as first reported to any application.
     told: BTreeMap<Index, u64>,
-    /// For each ballot, and each reign by its first slot, the last slot taken over from an older ballot,
-    /// and the first new command.
+    /// For each ballot and configuration (keyed by its first slot): the last slot recovered from an
+    /// older ballot, and the first slot with a new command.
     recovered: BTreeMap<(Ballot, Index), (Index, Index)>,
     disks: BTreeMap<NodeId, Disk>,
     /// Nodes whose disks were replaced. They only guess the initial membership, and decide nothing by it.
@@ -114,12 +115,14 @@ impl MultiPaxosInvariants {
         })
     }
 
-    fn reign(&self, slot: Index) -> &Reign {
-        let after = self.reigns.partition_point(|reign| reign.from <= slot);
-        &self.reigns[after - 1]
+    fn voter_range(&self, slot: Index) -> &VoterRange {
+        let after = self
+            .voter_ranges
+            .partition_point(|voter_range| voter_range.from <= slot);
+        &self.voter_ranges[after - 1]
     }
 
-    fn begin_reign(&mut self, entry: Index, from: Index, membership: &Membership) {
+    fn add_voter_range(&mut self, entry: Index, from: Index, membership: &Membership) {
         let Ok(voters) = Members::new(membership.voters.iter().map(|member| member.node)) else {
             return;
         };
@@ -128,32 +131,39 @@ impl MultiPaxosInvariants {
             tally.add(&self.members, voter);
         }
         let quorums = group::quorums(voters, &self.options);
-        let at = self.reigns.partition_point(|reign| reign.from < from);
-        if self.reigns.get(at).is_none_or(|reign| reign.from > from) {
-            let reign = Reign {
+        let at = self
+            .voter_ranges
+            .partition_point(|voter_range| voter_range.from < from);
+        if self
+            .voter_ranges
+            .get(at)
+            .is_none_or(|voter_range| voter_range.from > from)
+        {
+            let voter_range = VoterRange {
                 entry,
                 from,
                 voters: tally,
                 phase1: quorums.phase1_size(),
                 phase2: quorums.phase2_size(),
             };
-            self.reigns.insert(at, reign);
+            self.voter_ranges.insert(at, voter_range);
         }
     }
 
-    /// What is accepted by a quorum's disks is chosen, and may change the voters of later slots.
+    /// A membership entry that a quorum has durably accepted is chosen, and sets the voters of
+    /// later slots.
     fn note_members(&mut self, ballot: Ballot, run: &Run) {
         if run.kind() != EntryKind::Membership {
             return;
         }
         for (slot, payload) in (run.first().0..).map(Index).zip(run.iter()) {
-            let reign = self.reign(slot);
+            let voter_range = self.voter_range(slot);
             let acceptors = self.votes.get(&(slot, ballot)).map(|vote| vote.acceptors);
-            if acceptors.is_some_and(|a| a.common(reign.voters) >= reign.phase2)
+            if acceptors.is_some_and(|a| a.common(voter_range.voters) >= voter_range.phase2)
                 && let Some(membership) = Membership::from_entry(payload)
             {
                 let from = Index(slot.0 + self.options.alpha);
-                self.begin_reign(slot, from, &membership);
+                self.add_voter_range(slot, from, &membership);
             }
         }
     }
@@ -184,8 +194,8 @@ impl MultiPaxosInvariants {
             .add(&self.members, node);
     }
 
-    /// No node accepts below its promise, over its whole life. A record found again after a restart is
-    /// not a new acceptance.
+    /// A node never accepts below its promise, even across restarts. A record replayed after a
+    /// restart is not a new acceptance.
     fn promise_kept(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
         let promised = self.promised.get(&node).copied().unwrap_or_default();
         for (index, _) in entries(run) {
@@ -208,8 +218,8 @@ impl MultiPaxosInvariants {
     ) -> Result<(), Violation> {
         let promisers = self.promisers.get(&ballot).copied().unwrap_or_default();
         for slot in [run.first(), run.last()] {
-            let reign = self.reign(slot);
-            let (count, enough) = (promisers.common(reign.voters), reign.phase1);
+            let voter_range = self.voter_range(slot);
+            let (count, enough) = (promisers.common(voter_range.voters), voter_range.phase1);
             self.judge(QUORUM_PROMISED, count >= enough, || {
                 format!(
                     "node {node} proposes {slot} under {ballot}, which {count} disks have promised"
@@ -224,7 +234,7 @@ impl MultiPaxosInvariants {
         for (index, value) in entries(run) {
             let known = *self.told.entry(index).or_insert(value);
             self.judge(AGREEMENT, known == value, || {
-                format!("node {node} was told another value of slot {index} than somebody before")
+                format!("node {node} delivered a value in slot {index} that differs from an earlier delivery")
             })?;
         }
         Ok(())
@@ -234,19 +244,20 @@ impl MultiPaxosInvariants {
     fn quorum_accepted(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, value) in entries(run) {
             let ballots = (index, Ballot::ZERO)..(index.next(), Ballot::ZERO);
-            let reign = self.reign(index);
+            let voter_range = self.voter_range(index);
             let chosen = self.votes.range(ballots).any(|(_, vote)| {
-                vote.value == value && vote.acceptors.common(reign.voters) >= reign.phase2
+                vote.value == value
+                    && vote.acceptors.common(voter_range.voters) >= voter_range.phase2
             });
             self.judge(QUORUM_ACCEPTED, chosen, || {
-                format!("node {node} was told slot {index}, which no quorum's disks have accepted")
+                format!("node {node} delivered slot {index}, which no quorum's disks have accepted")
             })?;
         }
         Ok(())
     }
 
     /// A membership reported to an application was accepted by a quorum's disks.
-    fn members_told(
+    fn check_reported_members(
         &mut self,
         node: NodeId,
         entry: Index,
@@ -256,13 +267,16 @@ impl MultiPaxosInvariants {
         for member in &members.voters {
             voters.add(&self.members, member.node);
         }
-        let reign = self.reigns.iter().find(|reign| reign.entry == entry);
+        let voter_range = self
+            .voter_ranges
+            .iter()
+            .find(|voter_range| voter_range.entry == entry);
         // A membership from a snapshot comes with the snapshot's index, not with its entry's.
-        let known = |reign: &Reign| reign.voters == voters;
-        let holds = reign.map_or_else(|| self.reigns.iter().any(known), known);
+        let known = |voter_range: &VoterRange| voter_range.voters == voters;
+        let holds = voter_range.map_or_else(|| self.voter_ranges.iter().any(known), known);
         let is_guess = entry == Index::ZERO && self.replaced.contains(&node);
         self.judge(MEMBERS, holds || is_guess, || {
-            format!("node {node} was told members in {entry} that were never chosen there")
+            format!("node {node} reported a membership in {entry} that was never chosen there")
         })
     }
 
@@ -271,7 +285,7 @@ impl MultiPaxosInvariants {
     fn same_membership(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         // Only the memberships in entries that some node has reported are known here.
         let reported = self.told.last_key_value().map(|(index, _)| *index);
-        let version = (state.own.boot, *state.roster_version);
+        let version = (state.base_ballot.boot, *state.roster_version);
         if Some(state.chosen) > reported
             || self.compared.insert(node, version) == Some(version)
             || self.replaced.contains(&node) && state.group.is_initial_after(state.chosen)
@@ -291,13 +305,14 @@ impl MultiPaxosInvariants {
         Ok(())
     }
 
-    /// A node starts with everything that its disk has held, records that were released or written anew included.
+    /// A restarted node recovers everything that was durable, even if records were released or
+    /// rewritten.
     fn kept(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         let disk = self.disks.entry(node).or_default();
-        if disk.boot == state.own.boot {
+        if disk.boot == state.base_ballot.boot {
             return Ok(());
         }
-        disk.boot = state.own.boot;
+        disk.boot = state.base_ballot.boot;
         let snapshot = state.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         let is_lost = |slot: &Index| *slot > state.slots.base() && state.slots.at(*slot).is_none();
         let lost = match disk.covered > snapshot {
@@ -310,13 +325,13 @@ impl MultiPaxosInvariants {
         })
     }
 
-    /// A new command never stands before what its ballot took over of slots that the same members
-    /// decide: holes hold no-ops.
+    /// Within one configuration, a new command never precedes a slot that its ballot recovered:
+    /// gaps are filled with no-ops.
     fn holes(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
-        let reign = self.reign(run.first()).from;
+        let voter_range = self.voter_range(run.first()).from;
         let (recovered, new) = self
             .recovered
-            .entry((ballot, reign))
+            .entry((ballot, voter_range))
             .or_insert((Index::ZERO, Index(u64::MAX)));
         if run.epoch() < ballot.into() {
             *recovered = (*recovered).max(run.last());
@@ -350,7 +365,7 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
         let mut history = Self {
             members: Members::new(members).expect("a configuration names voters"),
             options: config.options.clone(),
-            reigns: vec![],
+            voter_ranges: vec![],
             promised: BTreeMap::new(),
             promisers: BTreeMap::new(),
             votes: BTreeMap::new(),
@@ -362,7 +377,7 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             compared: BTreeMap::new(),
             judged: [0; 9],
         };
-        history.begin_reign(Index::ZERO, Index::ZERO, &config.members);
+        history.add_voter_range(Index::ZERO, Index::ZERO, &config.members);
         history
     }
 
@@ -426,13 +441,17 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
                 self.memberships.extend(run.memberships());
                 self.quorum_accepted(node, run)
             }
-            Event::MembersChanged { index, members } => self.members_told(node, *index, members),
+            Event::MembersChanged { index, members } => {
+                self.check_reported_members(node, *index, members)
+            }
             _ => Ok(()),
         }
     }
 
     fn stepped(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
-        debug_assert!(state.slots.base() <= state.told && state.told <= state.chosen);
+        debug_assert!(
+            state.slots.base() <= state.delivered_index && state.delivered_index <= state.chosen
+        );
         debug_assert!(state.chosen <= state.slots.last());
         self.kept(node, state)?;
         self.same_membership(node, state)

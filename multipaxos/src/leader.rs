@@ -19,10 +19,10 @@ use consensus_core::{
     rest::LeaderRest,
 };
 
-/// No-ops in one run: they are sent in one message.
+/// Maximum number of no-ops in one run, which is sent as one message.
 const NOOPS_MAX: u64 = 65_536;
 
-/// What waits for its place in the log.
+/// A proposal that has no slot yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Proposed {
     Commands(Option<Token>, Commands),
@@ -30,35 +30,36 @@ pub(crate) enum Proposed {
     Members(Option<Token>, Box<Membership>),
 }
 
-/// What a leader knows beyond the others.
+/// State that only a leader has.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leader {
     pub(crate) windows: Vec<Window>,
-    /// What has no place yet. All that there is room for gets it at the end of a batch.
+    /// Proposals without a slot. At the end of a batch they get slots, as far as the limit allows.
     pub(crate) proposed: VecDeque<Proposed>,
-    /// Its own acceptance counts in the next slot.
+    /// This node is a voter of the next slot.
     pub(crate) own_votes: bool,
-    /// Phase 1, which goes on when new voters decide later slots.
+    /// Phase 1 state. Phase 1 resumes when later slots have new voters.
     pub(crate) promises: Box<Promises>,
-    /// A phase 1 quorum of each group that decides a slot not yet chosen has promised.
+    /// A phase 1 quorum has promised in every configuration with slots not yet chosen.
     pub(crate) promised: bool,
     /// The last slot to propose in, apart from the limit that α sets.
     pub(crate) last_allowed: Index,
-    /// Up to here nothing may stay empty for long: a change holds after it.
+    /// The slots up to this one must be filled soon, because a membership change takes effect after
+    /// it.
     pub(crate) fill_through: Index,
-    /// The newest entry about members that it has placed; beyond everything while one waits for its
-    /// place.
+    /// The slot of the newest membership entry that this leader proposed; the maximum index while
+    /// such an entry waits for a slot.
     pub(crate) change: Index,
-    /// Own acceptances that the own disk has not reported yet.
+    /// This node's acceptances that are not durable yet.
     unsynced: Unsynced<Index>,
-    /// Up to here the own acceptances are on disk.
-    pub(crate) own: Index,
+    /// Highest slot whose acceptance is durable on this node.
+    pub(crate) persisted_index: Index,
     /// The last slot proposed.
     pub(crate) last: Index,
-    /// The last slot taken over from earlier ballots: reads wait until it is chosen.
+    /// The last slot recovered from earlier ballots. Reads wait until it is chosen.
     pub(crate) recovered: Index,
-    /// An acceptor's progress, or the leader's own, moved in this batch.
-    pub(crate) moved: bool,
+    /// An acceptor, possibly this node, made progress in this batch.
+    pub(crate) match_advanced: bool,
     /// Payload bytes proposed and not chosen.
     unchosen_bytes: usize,
     pub(crate) reads: Reads,
@@ -79,11 +80,11 @@ impl Leader {
             fill_through: chosen,
             change: Index::ZERO,
             unsynced: Unsynced::new(durable),
-            own: chosen,
+            persisted_index: chosen,
             last: chosen,
             recovered: chosen,
-            // In a group of one no other acceptor would set it.
-            moved: true,
+            // In a single-node group, no other acceptor would set this.
+            match_advanced: true,
             unchosen_bytes: 0,
             reads: Reads::default(),
             lease: Lease::default(),
@@ -92,11 +93,11 @@ impl Leader {
         }
     }
 
-    /// Every slot proposed is chosen and on this node's disk, and nothing waits.
+    /// Whether every proposed slot is chosen and durable on this node, and no request is pending.
     pub(crate) fn is_idle(&self, chosen: Index) -> bool {
         let last = self.last;
         last == chosen
-            && self.own == last
+            && self.persisted_index == last
             && self.promised
             && self.proposed.is_empty()
             && self.change.max(self.recovered).max(self.fill_through) <= last
@@ -105,12 +106,12 @@ impl Leader {
             && self.transfer.is_none()
     }
 
-    /// The own disk has everything up to `lsn`.
+    /// Notes that the records up to `lsn` are durable.
     #[inline]
     pub(crate) fn settle(&mut self, lsn: Lsn) {
-        if let Some(own) = self.unsynced.settle_newest(lsn) {
-            self.own = own;
-            self.moved = true;
+        if let Some(index) = self.unsynced.settle_newest(lsn) {
+            self.persisted_index = index;
+            self.match_advanced = true;
         }
     }
 
@@ -118,20 +119,20 @@ impl Leader {
         self.windows.iter_mut().find(|window| window.peer == peer)
     }
 
-    /// The last slot up to which `size` voters of the next one have accepted everything.
+    /// The highest slot up to which `size` voters of the next slot have accepted all slots.
     #[inline]
     fn accepted_by(&self, size: usize) -> Index {
-        // Groups are small: comparing each with each beats sorting.
+        // Groups are small, so the quadratic scan is faster than sorting.
         let all = || {
             let others = self.windows.iter().filter(|window| window.votes);
-            let own = self.own_votes.then_some(self.own);
+            let own = self.own_votes.then_some(self.persisted_index);
             own.into_iter().chain(others.map(|window| window.through))
         };
         let by_enough = |reached: &Index| all().filter(|other| other >= reached).count() >= size;
         all().filter(by_enough).max().unwrap_or_default()
     }
 
-    /// Splits a batch that can never be under way as a whole. Its parts follow on each other.
+    /// Splits a batch that is larger than the α window into consecutive parts.
     #[cold]
     fn propose_parts(&mut self, mut token: Option<Token>, commands: &Commands, room: u64) {
         let mut part = Commands::default();
@@ -151,9 +152,10 @@ impl Leader {
 }
 
 impl MultiPaxos {
-    /// Proposes the value of the highest ballot in each slot that an acceptor has reported, and a no-op in each
-    /// hole between. An acceptor that was not asked may hold a value there, and the node that proposed it must
-    /// be able to learn that it is lost [Lamport01 §3]. Goes as far as slots may be proposed now.
+    /// For each slot reported in a promise, proposes the value with the highest ballot, and fills
+    /// the gaps with no-ops. An acceptor outside the quorum may hold a value in a gap, and its
+    /// proposer must be able to learn that it was not chosen [Lamport01 §3]. Stops at the current
+    /// proposal limit.
     #[cold]
     pub(crate) fn recover_slots(&mut self, effects: &mut Effects<Self>) {
         let limit = self.limit();
@@ -187,7 +189,7 @@ impl MultiPaxos {
             self.plant_commands(&mut recovered);
         }
         for run in recovered {
-            self.accept_own(run, effects);
+            self.accept_locally(run, effects);
         }
     }
 
@@ -256,9 +258,9 @@ impl MultiPaxos {
         }
     }
 
-    /// The leader is its own first acceptor.
+    /// Accepts `run` locally, before it is sent to the other acceptors.
     #[inline]
-    fn accept_own(&mut self, run: Run, effects: &mut Effects<Self>) {
+    fn accept_locally(&mut self, run: Run, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -291,7 +293,7 @@ impl MultiPaxos {
         }
     }
 
-    /// Whether anything waits for room, which may just have come.
+    /// Whether any proposal or no-op still waits for a slot.
     #[inline]
     fn has_unplaced(&self) -> bool {
         let Role::Leader(leader) = &self.role else {
@@ -301,7 +303,7 @@ impl MultiPaxos {
         most > leader.last || !leader.proposed.is_empty()
     }
 
-    /// Makes one run of everything proposed in this batch, as far as there is room.
+    /// Combines the proposals of this batch into one run, up to the proposal limit.
     #[inline]
     fn accept_proposed(&mut self, effects: &mut Effects<Self>) {
         let (epoch, limit): (Epoch, _) = (self.promised.into(), self.limit());
@@ -320,14 +322,15 @@ impl MultiPaxos {
             }
             last.0 += count;
             if let Some(token) = *token {
-                // This concerns the leader's own memory alone, and need not wait for the disk.
+                // The event reports only the leader's in-memory state, so it need not wait for the
+                // write.
                 effects.emit_early(
                     Event::Appended {
                         token,
                         first,
                         epoch,
                     },
-                    Early::Authority(self.since.lsn()),
+                    Early::Authority(self.promise_record.lsn()),
                 );
             }
             if let Some(Proposed::Commands(_, commands)) = leader.proposed.pop_front() {
@@ -335,7 +338,8 @@ impl MultiPaxos {
             }
         }
         let first = leader.last.next();
-        // A batch longer than the slots that are left to this leader never gets a place, and holds up nothing.
+        // A batch that exceeds the slots left to this leader never gets slots, and must not block
+        // the no-ops.
         let waits = leader.proposed.front().is_some_and(|front| match front {
             Proposed::Commands(_, commands) => {
                 last.0 + commands.count() as u64 <= leader.last_allowed.0
@@ -349,16 +353,16 @@ impl MultiPaxos {
                 epoch,
                 ..Place::default()
             };
-            self.accept_own(all.place(place), effects);
+            self.accept_locally(all.place(place), effects);
         }
         if (waits || fills) && last < limit {
-            self.accept_rare(fills, limit, effects);
+            self.accept_change_or_noops(fills, limit, effects);
         }
     }
 
-    /// Proposes a membership change; or no-ops, which fill the slots before the one from which a change holds.
+    /// Proposes a membership change, or the no-ops that fill the slots until a change takes effect.
     #[cold]
-    fn accept_rare(&mut self, fills: bool, limit: Index, effects: &mut Effects<Self>) {
+    fn accept_change_or_noops(&mut self, fills: bool, limit: Index, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -367,7 +371,7 @@ impl MultiPaxos {
             let most = Index(next.0.saturating_add(NOOPS_MAX));
             let end = leader.fill_through.min(limit).next().min(most);
             let noops = self.noops(next, end);
-            return self.accept_own(noops, effects);
+            return self.accept_locally(noops, effects);
         }
         let is_change = |proposed: &mut Proposed| matches!(proposed, Proposed::Members(..));
         if let Some(Proposed::Members(_, members)) = leader.proposed.pop_front_if(is_change) {
@@ -377,8 +381,8 @@ impl MultiPaxos {
                 kind: EntryKind::Membership,
                 ..Place::default()
             };
-            self.accept_own(Run::single(place, &members.to_entry()), effects);
-            // More may follow.
+            self.accept_locally(Run::single(place, &members.to_entry()), effects);
+            // More proposals may be queued behind the change.
             self.accept_proposed(effects);
         }
     }
@@ -389,13 +393,13 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !core::mem::take(&mut leader.moved) {
+        if !core::mem::take(&mut leader.match_advanced) {
             return;
         }
         let size = self.group.next().quorums.phase2_size();
         let reached = leader.accepted_by(size).min(self.group.next_through());
         if reached <= self.chosen {
-            // Promises may have come that reads wait for.
+            // Reads may have been waiting for promises that have now arrived.
             return self.serve_reads(effects);
         }
         let mut bytes = 0;
@@ -405,18 +409,18 @@ impl MultiPaxos {
         leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(bytes);
         self.advance_to(reached);
         if self.group_changed {
-            self.meet_acceptors();
-            // Other voters may decide the next slot, and may have accepted it.
+            self.sync_acceptors();
+            // The next slot may have different voters, which may already have accepted it.
             self.advance_chosen(effects);
             return self.confirm_reads(effects);
         }
         self.serve_reads(effects);
     }
 
-    /// Sends each acceptor what it lacks, within its window.
+    /// Sends each acceptor its missing entries, within its window.
     #[inline]
     fn replicate(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, chosen, authority) = (self.promised, self.chosen, self.since.lsn());
+        let (ballot, chosen, authority) = (self.promised, self.chosen, self.promise_record.lsn());
         let options = &self.config.0.options;
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -450,7 +454,7 @@ impl MultiPaxos {
             } else if window.announced.is_none_or(|announced| announced < chosen)
                 && window.through >= chosen
             {
-                // No accept carries it: it is sent by itself.
+                // No accept piggybacks the new chosen index, so send it separately.
                 window.announced = Some(chosen);
                 let message = Message::Decide { ballot, chosen };
                 effects.send_early(window.peer, message, Early::Authority(authority));
@@ -471,30 +475,31 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        // An acceptance of a ballot that was given up says nothing about this one's values.
+        // An acceptance of an earlier ballot says nothing about this ballot's values.
         let current = ballot == self.promised || late;
         if !current || first > last || last > leader.last {
             return;
         }
         if let Some(window) = leader.windows.iter_mut().find(|w| w.peer == from) {
-            leader.moved |= window.accepted(first, last);
+            leader.match_advanced |= window.accepted(first, last);
         }
     }
 
-    /// A heartbeat round is over: what was lost goes out again.
+    /// At the end of a heartbeat round, retransmits messages that are presumed lost.
     pub(crate) fn leader_round_over(&mut self, effects: &mut Effects<Self>) {
-        let (chosen, pulse) = (self.chosen, &self.pulse);
-        // Without elections there are no heartbeats to be answered.
+        let (chosen, heartbeats) = (self.chosen, &self.heartbeats);
+        // Without elections there are no heartbeats, so assume that every peer is reachable.
         let asks = self.config.options.elections;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for window in &mut leader.windows {
-            let answers = !asks || pulse.chosen_at(window.peer).is_some();
+            let answers = !asks || heartbeats.chosen_at(window.peer).is_some();
             window.tick(chosen, answers);
         }
-        // What is chosen counts as accepted now, and may complete a quorum for what comes after it.
-        leader.moved = true;
+        // The windows now count chosen slots as accepted, which may complete a quorum for later
+        // slots.
+        leader.match_advanced = true;
         leader.reads.ask_again();
         if !leader.promised {
             self.ask_promises(effects);

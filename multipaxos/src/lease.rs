@@ -116,7 +116,7 @@ impl Lease {
 impl MultiPaxos {
     /// Called on restart. The node has forgotten which leases it granted, so it behaves as if it
     /// had just granted one to the ballot it last promised.
-    pub(crate) fn grant_anew(&mut self, now: Time) {
+    pub(crate) fn grant_after_restart(&mut self, now: Time) {
         if self.promised.node != self.config.node {
             self.grant(now, self.promised);
         }

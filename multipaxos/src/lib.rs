@@ -180,7 +180,7 @@
 //!
 //! # Reading order
 //!
-//! `config` · `message` · `record` · `node` (input dispatch) · `group` · `heartbeat` · `agreed` ·
+//! `config` · `message` · `record` · `node` (input dispatch) · `group` · `heartbeat` · `settings_check` ·
 //! `election` · `promises` · `leader` · `requests` · `reconfigure` · `readmission` · `window` ·
 //! `acceptor` · `slots` · `replica` · `read` · `lease` · `snapshot` · `reclaim` · `transfer` ·
 //! `recovery` · `status` · `invariant` · `algorithm`.
@@ -197,7 +197,6 @@ macro_rules! planted {
 }
 
 mod acceptor;
-mod agreed;
 mod algorithm;
 mod config;
 mod deferred;
@@ -211,6 +210,7 @@ mod lease;
 mod message;
 mod node;
 mod promises;
+mod quiescence;
 mod read;
 mod readmission;
 mod reclaim;
@@ -219,7 +219,7 @@ mod record;
 mod recovery;
 mod replica;
 mod requests;
-mod rest;
+mod settings_check;
 mod slots;
 mod snapshot;
 mod status;

@@ -1,6 +1,6 @@
 //! The messages between nodes.
 
-use crate::agreed;
+use crate::settings_check;
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{Ballot, DecodeError, Decoder, Field, Index, codec, log::Run, rest};
 use core::fmt;
@@ -146,7 +146,7 @@ impl fmt::Debug for Message {
                 match self {
                     Self::Heartbeat { round } => {
                         let mut shown = f.debug_struct("Heartbeat");
-                        shown.field("round", &agreed::number(*round));
+                        shown.field("round", &settings_check::number(*round));
                         if rest::is_offer(*round) {
                             shown.field("rest", &format_args!("offered"));
                         }
@@ -156,7 +156,7 @@ impl fmt::Debug for Message {
                         if rest::is_acceptance(*round) =>
                     {
                         f.debug_struct("Alive")
-                            .field("round", &agreed::number(*round))
+                            .field("round", &settings_check::number(*round))
                             .field("promised", promised)
                             .field("leader", leader)
                             .field("chosen", chosen)

@@ -1,7 +1,7 @@
-//! The node's state, and the dispatch of inputs to handlers. Decides nothing.
+//! The node's state, and the dispatch of inputs to handlers.
 
 use crate::{
-    config::Config, group::Group, heartbeat::Pulse, leader::Leader, message::Message,
+    config::Config, group::Group, heartbeat::HeartbeatState, leader::Leader, message::Message,
     promises::Promises, record::Record, slots::Slots, status::Status,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
@@ -12,21 +12,21 @@ use consensus_core::{
     contract::replicated_log::{Event, Manifest, Request},
 };
 
-/// The names of timers.
+/// The protocol's timers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// A heartbeat round is over: look at the answers, begin the next.
+    /// Ends a heartbeat round: evaluates the responses and starts the next round.
     Heartbeat,
-    /// A leader has been missing long enough: campaign.
+    /// Starts a campaign after the leader has been missing long enough.
     Campaign,
 }
 
-/// What a node is beside an acceptor and a replica, which every node always is.
+/// A node's proposer role. Every node is also an acceptor and a replica.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Role {
-    /// Nothing else.
+    /// Does not propose.
     Follower,
-    /// Gathers promises for its ballot. Boxed, like the leader, for it is much larger.
+    /// Collects promises for its ballot. Boxed, like the leader state, because it is large.
     Candidate(Box<Promises>),
     /// Proposes under its ballot.
     Leader(Box<Leader>),
@@ -39,67 +39,69 @@ pub struct MultiPaxos {
     pub(crate) config: IgnoredInEq<Config>,
 
     // Durable: the acceptor.
-    /// Nothing below is promised or accepted any more.
+    /// The highest promised ballot. Lower ballots are rejected.
     pub(crate) promised: Ballot,
-    /// Invariant: no ballot in here exceeds `promised`; up to `chosen`, what stands here is chosen.
+    /// Invariant: no ballot here exceeds `promised`, and the values up to `chosen` are the chosen
+    /// ones.
     pub(crate) slots: Slots,
     /// The newest snapshot.
     pub(crate) snapshot: Option<Box<Manifest>>,
-    /// Where on disk all that is.
+    /// The positions of this state in the write-ahead log.
     pub(crate) marks: IgnoredInEq<crate::reclaim::Marks>,
 
     // Volatile: the replica.
-    /// What `chosen` says about members; shared with the copies of this value in a model checker.
+    /// The memberships chosen up to `chosen`. Shared between the clones that a model checker makes.
     pub(crate) group: Arc<Group>,
-    /// None if the driver has not said on which disk this node runs.
+    /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
-    /// The first known membership that means this disk; zero for an initial member. None while the
-    /// node's ID stands for another disk, or for none.
+    /// The first known membership that lists this disk; zero for an initial member. `None` while
+    /// the membership lists this node with another disk, or this disk is not admitted yet.
     pub(crate) admitted_at: Option<Index>,
     /// Counts the changes of `group` and `own_disk`, so that a driver notices them cheaply.
     pub(crate) roster_version: IgnoredInEq<u64>,
     /// `group` has changed in this batch.
     pub(crate) group_changed: bool,
-    /// A group has decided its last slot in this batch.
+    /// A configuration decided its last slot in this batch.
     pub(crate) group_ended: bool,
-    /// The last slot of a group that ended while this node led, or by this node's own removal of itself, until enough voters
-    /// of the next one have everything up to there. Until then the former voters count as outgoing.
+    /// The last slot of a configuration that ended while this node led, or through its own removal
+    /// of itself. Cleared once enough of the new voters have all slots up to it. Until then the
+    /// former voters count as outgoing.
     pub(crate) unsettled: Option<Index>,
-    /// The last entry about members that this node has proposed.
+    /// The last membership entry that this node proposed.
     pub(crate) own_change: Index,
     pub(crate) sending: Vec<crate::snapshot::Sending>,
-    /// Invariant: base ≤ told ≤ chosen ≤ last slot held.
+    /// Invariant: base ≤ delivered ≤ chosen ≤ last slot held.
     pub(crate) chosen: Index,
-    /// Reported to the application up to here.
-    pub(crate) told: Index,
-    /// What was last written down of `chosen`.
+    /// Highest slot delivered to the application.
+    pub(crate) delivered_index: Index,
+    /// The value of `chosen` that was last written to the log.
     pub(crate) chosen_recorded: Index,
-    /// What the owner of the promised ballot knows as chosen.
+    /// The chosen index announced by the owner of the promised ballot.
     pub(crate) leader_chosen: Index,
-    /// The last slot that a peer knows as chosen and this node does not, and that peer.
+    /// The highest chosen index that a peer has reported beyond this node's, and that peer.
     pub(crate) ahead: (Index, NodeId),
     pub(crate) catch_up: crate::replica::CatchUp,
     pub(crate) deferred: Vec<(NodeId, crate::deferred::Deferred)>,
     /// Slots accepted in this batch that are not acknowledged to the leader yet.
     pub(crate) acknowledge: Option<(Index, Index)>,
-    /// The lease that this node has granted last, if it has not promised another ballot since.
+    /// The last lease that this node granted, unless it has promised another ballot since.
     pub(crate) grant: Option<crate::lease::Grant>,
 
     // Volatile: elections.
-    /// This incarnation's own ballots: round zero of them.
-    pub(crate) own: Ballot,
-    /// The record that the present promise rests on.
-    pub(crate) since: Since,
+    /// Round zero of this incarnation's ballots.
+    pub(crate) base_ballot: Ballot,
+    /// The record of the current promise, and whether it is durable.
+    pub(crate) promise_record: Since,
     pub(crate) role: Role,
     /// The ballot of the leader that this node follows; zero when it knows none.
     pub(crate) leader: Ballot,
     /// The leadership last reported to the application.
-    pub(crate) leader_told: Option<(Ballot, Option<NodeId>)>,
-    pub(crate) pulse: Pulse,
-    /// An idle leader offers rest after so many rounds. None: this node never rests.
-    pub(crate) rest_after: Option<u8>,
-    /// At a follower that rests: the newest round whose offer it has accepted.
-    pub(crate) rests: Option<u64>,
+    pub(crate) reported_leader: Option<(Ballot, Option<NodeId>)>,
+    pub(crate) heartbeats: HeartbeatState,
+    /// Idle rounds after which a leader offers to quiesce. `None` disables quiescence.
+    pub(crate) quiesce_after: Option<u8>,
+    /// On a quiesced follower: the newest round whose offer it accepted.
+    pub(crate) quiesced_round: Option<u64>,
 }
 
 impl Protocol for MultiPaxos {
@@ -119,7 +121,7 @@ impl Protocol for MultiPaxos {
         Self::recover_within(config, boot, records, usize::MAX)
     }
 
-    // Into the driver, which knows what kind of input it has, and so neither builds the enum nor takes it apart.
+    // Inlined into the driver, which knows the variant, so the enum is neither built nor matched.
     #[inline(always)]
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
@@ -142,11 +144,11 @@ impl Protocol for MultiPaxos {
             Role::Leader(_) => self.flush_leader(now, effects),
             Role::Follower | Role::Candidate(_) => self.flush_acceptor(effects),
         }
-        self.tell_chosen(effects);
+        self.deliver_chosen(effects);
         if self.group_changed {
-            self.meet_members(effects);
+            self.on_membership_changed(effects);
         }
-        self.tell_leader(effects);
+        self.report_leader(effects);
         self.slots.free_some();
         // A leader's unchosen entries have their own limit. A follower that is catching up accepts
         // any number of slots beyond the gap.
@@ -158,7 +160,7 @@ impl Protocol for MultiPaxos {
     }
 
     fn may_rest(&mut self, after: u8) {
-        self.rest_after = Some(after);
+        self.quiesce_after = Some(after);
     }
 
     fn status(&self) -> Status {
@@ -169,19 +171,20 @@ impl Protocol for MultiPaxos {
 impl MultiPaxos {
     #[inline(never)]
     fn receive(&mut self, now: Time, from: NodeId, message: Message, effects: &mut Effects<Self>) {
-        if self.is_astray(from, &message) {
+        if self.is_from_mismatched_peer(from, &message) {
             return;
         }
-        // A node that was removed and still runs sends heartbeats.
-        let is_removed = matches!(message, Message::Heartbeat { .. }) && !self.pulse.knows(from);
-        if self.rest_after.is_some() && !is_removed {
-            self.stir_by_message(&message, effects);
+        // Heartbeats from a removed node that is still running must not wake the group.
+        let is_removed =
+            matches!(message, Message::Heartbeat { .. }) && !self.heartbeats.knows(from);
+        if self.quiesce_after.is_some() && !is_removed {
+            self.unquiesce_on_message(&message, effects);
         }
         if let Some(ballot) = message.led_by()
             && !self.may_promise(now, ballot, Ballot::ZERO)
         {
-            // To follow a leader is a promise. A node that leads in spite of a lease leads an older
-            // group; or it is the target of a transfer, and sends its message again.
+            // Following a leader implies a promise, which the lease forbids. The sender either
+            // leads an older configuration, or is the target of a transfer and will retransmit.
             return;
         }
         match message {
@@ -240,8 +243,8 @@ impl MultiPaxos {
 
     #[inline(never)]
     fn request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
-        if self.rest_after.is_some() {
-            self.stir_by_request(&request, effects);
+        if self.quiesce_after.is_some() {
+            self.unquiesce_on_request(&request, effects);
         }
         match request {
             Request::Propose { token, commands } => self.propose(token, commands, effects),
@@ -268,7 +271,7 @@ impl MultiPaxos {
 
     #[inline]
     fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
-        self.since.settle(lsn);
+        self.promise_record.settle(lsn);
         match &mut self.role {
             Role::Leader(leader) => leader.settle(lsn),
             Role::Candidate(_) => self.own_promise_durable(effects),

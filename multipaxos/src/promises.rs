@@ -12,7 +12,7 @@ use consensus_core::{Ballot, Epoch, IgnoredInEq, Index, NodeId};
 struct AcceptorPromise {
     peer: NodeId,
     /// The last slot that the acceptor has reported.
-    told: Index,
+    reported_through: Index,
     /// Whether all pages have arrived. Only then does the promise count.
     complete: bool,
 }
@@ -45,14 +45,14 @@ impl Promises {
 
     /// Tracks every voter except `node` that decides a slot after `chosen`. Forgets the promise of
     /// a node that is no longer a voter: it may return with a new disk that has promised nothing.
-    pub(crate) fn meet(&mut self, group: &Group, node: NodeId, chosen: Index) {
+    pub(crate) fn sync_members(&mut self, group: &Group, node: NodeId, chosen: Index) {
         let voters: Vec<NodeId> = group.voters().filter(|voter| *voter != node).collect();
         self.asked.retain(|asked| voters.contains(&asked.peer));
         for peer in voters {
             if self.asked.iter().all(|asked| asked.peer != peer) {
                 self.asked.push(AcceptorPromise {
                     peer,
-                    told: chosen,
+                    reported_through: chosen,
                     complete: false,
                 });
             }
@@ -69,7 +69,7 @@ impl Promises {
     /// The nodes whose promises are incomplete, with the last slot that each has reported.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
         let missing = self.asked.iter().filter(|asked| !asked.complete);
-        missing.map(|asked| (asked.peer, asked.told))
+        missing.map(|asked| (asked.peer, asked.reported_through))
     }
 
     /// Whether the complete promises, plus `own`, form a phase 1 quorum in every configuration that
@@ -89,11 +89,12 @@ impl Promises {
     /// leaves a gap, since nothing is known about the skipped slots.
     pub(crate) fn take(&mut self, from: NodeId, page: &Page, chosen: Index) -> Option<Taken> {
         let asked = self.asked.iter_mut().find(|asked| asked.peer == from)?;
-        if page.through < asked.told || page.after > asked.told.max(chosen) {
+        if page.through < asked.reported_through || page.after > asked.reported_through.max(chosen)
+        {
             return None;
         }
-        let news = page.through > asked.told;
-        asked.told = page.through;
+        let news = page.through > asked.reported_through;
+        asked.reported_through = page.through;
         asked.complete |= page.last;
         Some(match (page.last, news) {
             (true, _) => Taken::Complete,

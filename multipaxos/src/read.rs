@@ -113,7 +113,8 @@ impl MultiPaxos {
     /// Starts one `Confirm` round for all reads of a batch.
     #[inline]
     pub(crate) fn ask_for_reads(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (ballot, authority, lease) = (self.promised, self.since.lsn(), self.lease_asked());
+        let (ballot, authority, lease) =
+            (self.promised, self.promise_record.lsn(), self.lease_asked());
         let trusted = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
             return;

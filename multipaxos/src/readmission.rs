@@ -1,8 +1,8 @@
-//! A node that returns under its old number with a blank disk, which has forgotten what the old one had promised and
-//! accepted.
+//! Readmission: a node returns under its old ID with a blank disk, and has lost its promises and
+//! acceptances.
 //!
-//! The voters of a slot never change. A candidate that lags asks those that it knows, and would take the blank disk's
-//! answer for the old one's:
+//! The voters of a slot never change. A lagging candidate asks the voters that it knows, and would
+//! count the blank disk's response as the old disk's:
 //!
 //! ```text
 //!   slots     1 ── 100      101 ── 50,000    50,001: node 3 is removed
@@ -11,27 +11,32 @@
 //!   node 3    (lost)        (lost)           added again: "I have accepted nothing after slot 100"
 //! ```
 //!
-//! Nodes 2 and 3 are a quorum of the old group, and would fill the slots with no-ops. In Raft a voter that accepts the
-//! removal has every entry before it [Ongaro14 §4]; here it may lack them.
+//! Nodes 2 and 3 are a quorum of the old configuration, and would fill the chosen slots with
+//! no-ops. In Raft a voter that accepts the removal has every earlier entry [Ongaro14 §4]; in
+//! Multi-Paxos it may not.
 //!
-//! So a leader looks at each earlier group in which such a node may have voted. Enough other voters have to be *informed*:
-//! they know every slot as chosen that this group decided. Where a member lacks some of them, it may still lead as of
-//! then, and the informed ones must have promised the present leader's ballot too. Both are on their disks. The voters
-//! that are blank or not informed must be fewer than a quorum of either phase. Then, whatever a blank disk answers,
+//! The leader therefore checks each earlier configuration in which the node may have voted. A voter
+//! is *informed* if it knows that all slots of that configuration are chosen. If any member lacks
+//! some of those slots, it could still lead with that configuration, so informed voters must also
+//! have promised the current leader's ballot. Both facts are durable. The blank and uninformed
+//! voters together must be fewer than a quorum of either phase. Then, whatever a blank disk
+//! responds:
 //!
-//! - a later candidate asks an informed node too, and learns from it what is chosen in those slots, and who decides the
-//!   next ones;
-//! - an earlier leader, which has missed all this, asks an informed node too, and that refuses its ballot.
+//! - a later candidate also asks an informed node, and learns the chosen values and the voters of
+//!   the following slots;
+//! - a stale leader also asks an informed node, which rejects its ballot.
 //!
-//! The leader relies on what the nodes themselves report, so it may have been elected after the removal. The last report
-//! of a node that is down still counts: it cannot have heard of the removal, but has long left the groups before. The
-//! leader does not ask former members: a node that was removed before it heard of that must not run again.
+//! The leader relies on the nodes' own reports, so it may have been elected after the removal. The
+//! last report of a node that is down still counts: the node cannot know of the removal, but is
+//! past the earlier configurations. The leader does not ask former members, so a node that was
+//! removed without learning of it must not run again.
 //!
-//! A snapshot names the last 64 groups, so a leader that has started since knows them too. For those before them, and those
-//! before a snapshot of a release that named none, it knows the founders, and judges one group in place of the others:
-//! today's voters, and all members that are blank or not informed. That group may be too large. After {1, 3, 4} has become
-//! {1, 4, 5} while node 4 was down, such a leader takes a blank node 3 in, and {3, 4} is a quorum of the former group. A
-//! smaller one would keep new nodes out while a voter is down.
+//! A snapshot lists the last 64 memberships, so a restarted leader knows them too. Of older
+//! memberships, and of those before a snapshot from a release that listed none, it knows only the
+//! initial one. For the others it checks one substitute: the current voters plus all blank or
+//! uninformed members. The substitute may be too large. If {1, 3, 4} became {1, 4, 5} while node 4
+//! was down, such a leader admits a blank node 3, although {3, 4} is a quorum of the former
+//! configuration. A smaller substitute would block new nodes whenever a voter is down.
 
 use crate::{group::quorums, node::MultiPaxos};
 use alloc::collections::BTreeSet;
@@ -41,8 +46,8 @@ use consensus_core::{
 };
 
 impl MultiPaxos {
-    /// Refuses `next` while it adds a node whose blank disk could be taken for the one that it had before. No other
-    /// change may be under way.
+    /// Rejects `next` if it adds a node whose blank disk could be mistaken for its previous disk.
+    /// Requires that no other change is pending.
     pub(crate) fn check_added(&self, next: &Membership) -> Result<(), Reason> {
         let (known, coming) = (self.group.newest().1.nodes(), next.nodes());
         // Without elections there are no heartbeats, and no node reports anything.
@@ -59,9 +64,9 @@ impl MultiPaxos {
             {
                 continue;
             }
-            let misleading = &self.misleading(&known, &coming, last) & &voters;
-            if misleading.len() >= self.smaller_quorum(&voters) {
-                let behind = misleading.intersection(&known).next();
+            let uninformed = &self.uninformed(&known, &coming, last) & &voters;
+            if uninformed.len() >= self.smaller_quorum(&voters) {
+                let behind = uninformed.intersection(&known).next();
                 return Err(
                     behind.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
                         node: *node,
@@ -72,19 +77,21 @@ impl MultiPaxos {
         let Some(last) = forgotten else {
             return Ok(());
         };
-        let misleading = self.misleading(&known, &coming, last);
-        let voters = &misleading | &voters(self.group.newest().1);
-        // Blank nodes alone are most likely new ones, which a group of one may take in together.
-        match misleading.intersection(&known).next() {
-            Some(node) if misleading.len() >= self.smaller_quorum(&voters) => {
+        let uninformed = self.uninformed(&known, &coming, last);
+        let voters = &uninformed | &voters(self.group.newest().1);
+        // If all of them are blank, they are most likely new nodes, which a single-node group may
+        // add together.
+        match uninformed.intersection(&known).next() {
+            Some(node) if uninformed.len() >= self.smaller_quorum(&voters) => {
                 Err(Reason::TooFarBehind { node: *node })
             }
             _ => Ok(()),
         }
     }
 
-    /// The nodes of `coming` that are blank or not informed about the slots up to `last`, which an earlier group decided.
-    fn misleading(
+    /// The nodes of `coming` that are blank, or uninformed about an earlier configuration that
+    /// ended at slot `last`.
+    fn uninformed(
         &self,
         known: &BTreeSet<NodeId>,
         coming: &BTreeSet<NodeId>,
@@ -92,27 +99,28 @@ impl MultiPaxos {
     ) -> BTreeSet<NodeId> {
         let mut staying = known.intersection(coming);
         let ballot = match staying.all(|node| self.is_informed(*node, Ballot::ZERO, last)) {
-            // None of them can lead as of then.
+            // No remaining member can still lead with that configuration, so no promise is needed.
             true => Ballot::ZERO,
             false => self.promised,
         };
         let informed =
             |node: &NodeId| known.contains(node) && self.is_informed(*node, ballot, last);
-        let misleading = coming.iter().filter(|node| !informed(node));
-        misleading.copied().collect()
+        let uninformed = coming.iter().filter(|node| !informed(node));
+        uninformed.copied().collect()
     }
 
     /// Whether `node` has promised `ballot`, and knows everything up to `last` as chosen.
     fn is_informed(&self, node: NodeId, ballot: Ballot, last: Index) -> bool {
         let last = last.max(self.group.admitted(node));
-        node == self.config.node || self.pulse.has_noted(node, ballot, last)
+        node == self.config.node || self.heartbeats.has_reported(node, ballot, last)
     }
 
-    /// How many of these voters are a quorum of one of the phases.
+    /// The smaller of the two quorum sizes for these voters.
     fn smaller_quorum(&self, voters: &BTreeSet<NodeId>) -> usize {
         let members = Members::new(voters.iter().copied().take(Members::MAX));
         let quorums = quorums(members.expect("a group has voters"), &self.config.options);
-        // The voter of a group of one asks no other, and a blank one does not know of that group.
+        // At least 2: a sole voter asks no other node, and a blank disk does not know that
+        // configuration.
         quorums.phase1_size().min(quorums.phase2_size()).max(2)
     }
 }

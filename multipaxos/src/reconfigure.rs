@@ -1,12 +1,13 @@
-//! Changing the membership of the group, by entries in the log [Lamport01 §3].
+//! Membership changes through log entries [Lamport01 §3].
 //!
-//! Safe because of α alone (see [`group`](crate::group)): a leader proposes in a slot only when it knows which
-//! voters decide that slot, and when a phase 1 quorum of exactly those has promised its ballot. So any set of
-//! voters may follow any other, several changes may stand in the log at once, and no joint step is needed. A
-//! leader takes one at a time nevertheless, so that people can follow the changes.
+//! Safety rests on α alone (see [`group`](crate::group)): a leader proposes in a slot only when it
+//! knows the slot's voters, and a phase 1 quorum of those voters has promised its ballot. So any
+//! set of voters may follow any other, the log may hold several pending changes, and no joint
+//! consensus is needed. A leader still accepts only one change at a time, which is easier for
+//! operators to follow.
 //!
-//! A change takes two round trips of the leader: one to choose it, and one to choose the no-ops that
-//! fill the slots before it holds. New voters are asked for their promises meanwhile.
+//! A change takes two round trips: one to choose it, and one to choose the no-ops that fill the
+//! slots until it takes effect. The leader collects the new voters' promises in the meantime.
 
 use crate::{
     group::Configuration,
@@ -14,7 +15,7 @@ use crate::{
     node::{MultiPaxos, Role},
     record::Record,
     requests::reject,
-    transfer::best_placed,
+    transfer::best_transfer_target,
     window::Window,
 };
 use alloc::{boxed::Box, sync::Arc};
@@ -24,7 +25,7 @@ use consensus_core::{
 };
 
 impl MultiPaxos {
-    /// Every slot up to `chosen` is chosen.
+    /// Marks all slots up to `chosen` as chosen, and applies the membership entries among them.
     #[inline]
     pub(crate) fn advance_to(&mut self, chosen: Index) {
         let first = self.chosen.next();
@@ -36,7 +37,7 @@ impl MultiPaxos {
             changed = true;
         });
         if changed {
-            // The newer membership is announced, whatever became of the one before.
+            // Announce the new membership even if the previous change has not settled.
             (self.group_changed, self.unsettled) = (true, None);
             self.update_admission();
         }
@@ -45,7 +46,7 @@ impl MultiPaxos {
         }
     }
 
-    /// The next slot has other members than the last one.
+    /// Switches to the next configuration after the current one has decided its last slot.
     #[cold]
     fn end_group(&mut self) {
         let former = self.group.next().quorums.members().clone();
@@ -53,9 +54,9 @@ impl MultiPaxos {
         (self.group_changed, self.group_ended) = (true, true);
         self.update_admission();
         let next = self.group.next();
-        // Without elections there are no heartbeats, and no node reports what it has.
+        // Without elections there are no heartbeats, and thus no progress reports.
         let reports = self.config.options.elections;
-        // A leader that removes itself answers its operator even if another one has led since.
+        // A leader that removed itself responds to the operator even if it no longer leads.
         let has_left = self.own_change == self.group.newest().0 && !next.has(self.config.node);
         let answers = matches!(self.role, Role::Leader(_)) || has_left;
         if reports && answers && *next.quorums.members() != former {
@@ -63,65 +64,69 @@ impl MultiPaxos {
         }
     }
 
-    /// Notifies the application that the former voters are no longer needed. They may have been the only ones, beside this
-    /// node, that held the last entries: an operator who gets this answer destroys their disks. In Raft a majority of the
-    /// new voters has every entry by then, for it has accepted the change [Ongaro14 §4].
+    /// Notifies the application that the former voters are no longer needed, once enough new voters
+    /// have all their slots. The operator may then destroy the former voters' disks, which until
+    /// now may have held the only other copies of the last entries. Raft needs no such step: a
+    /// majority of the new voters has accepted the change, and with it every earlier entry
+    /// [Ongaro14 §4].
     pub(crate) fn settle_group(&mut self, effects: &mut Effects<Self>) {
         let Some(last) = self.unsettled else {
             return;
         };
         let (node, next) = (self.config.node, self.group.next());
-        let has_all = |voter| voter == node || self.pulse.reported(voter) >= last;
+        let has_all = |voter| voter == node || self.heartbeats.reported(voter) >= last;
         if !next.has_enough(next.quorums.phase2_size(), has_all) {
             return;
         }
         self.unsettled = None;
         if !self.group.is_changing() {
             let (index, members) = self.group.announced();
-            // Held: this node's disk is one of those that count.
+            // Waits for pending writes, because this node counted its own disk.
             effects.emit(Event::MembersChanged { index, members });
         }
     }
 
     /// Brings heartbeats, windows and promises in line with the new membership, and notifies the application.
     #[cold]
-    pub(crate) fn meet_members(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn on_membership_changed(&mut self, effects: &mut Effects<Self>) {
         self.group_changed = false;
         let ended = core::mem::take(&mut self.group_ended);
-        // A restarted node that did not know of the change would ask the old members, who may be gone.
-        // A disk that joined later must not forget its admission: the leader promotes it on its report.
+        // Record the chosen index: a restarted node that forgot the change would ask the old
+        // members, which may be gone. A disk that joined later must not forget its admission,
+        // because the leader promotes it based on its report.
         if self.group.is_changing() && !ended && !self.has_joined() {
             self.record_chosen(effects);
         } else {
-            // Or they have other disks by then. Forced, so that a leader may rely on what this node reports as chosen.
+            // The old members may also have new disks by then. The record is forced, so that a
+            // leader can rely on the chosen index that this node reports.
             self.chosen_recorded = self.chosen;
             let through = self.chosen;
             effects.persist(Record::Chosen { through });
         }
         let nodes = self.group.nodes();
-        self.pulse.meet(&nodes, self.config.node);
-        // Kept for a node that is gone, slots would stay and the group would not rest.
+        self.heartbeats.sync_members(&nodes, self.config.node);
+        // A transfer to a removed node would pin slots and keep the group from quiescing.
         self.sending.retain(|sending| nodes.contains(&sending.to));
-        self.meet_acceptors();
+        self.sync_acceptors();
         self.ask_promises(effects);
         if self.unsettled.is_some() && !self.group.is_changing() {
-            // Announced with the former voters when it was chosen.
+            // The change was already announced, with the outgoing voters, when it was chosen.
             return self.settle_group(effects);
         }
         let (index, members) = self.group.announced();
-        // What is chosen a quorum holds on its disks.
+        // A chosen entry is durable on a quorum.
         effects.emit_early(Event::MembersChanged { index, members }, Early::QuorumHolds);
     }
 
     /// A leader keeps one window for every member, and asks new voters for their promises.
-    pub(crate) fn meet_acceptors(&mut self) {
+    pub(crate) fn sync_acceptors(&mut self) {
         let (node, chosen) = (self.config.node, self.chosen);
         let nodes = self.group.nodes();
         match &mut self.role {
             Role::Follower => {}
-            Role::Candidate(promises) => promises.meet(&self.group, node, chosen),
+            Role::Candidate(promises) => promises.sync_members(&self.group, node, chosen),
             Role::Leader(leader) => {
-                leader.promises.meet(&self.group, node, chosen);
+                leader.promises.sync_members(&self.group, node, chosen);
                 leader.windows.retain(|window| nodes.contains(&window.peer));
                 for peer in nodes.into_iter().filter(|peer| *peer != node) {
                     if leader.window(peer).is_none() {
@@ -134,7 +139,8 @@ impl MultiPaxos {
         }
     }
 
-    /// Which acceptances decide the next slot, and whether promises suffice for all that follow.
+    /// Recomputes which acceptors vote in the next slot, and how far the promises allow this leader
+    /// to propose.
     pub(crate) fn count_votes(&mut self) {
         let node = self.config.node;
         let Role::Leader(leader) = &mut self.role else {
@@ -155,18 +161,18 @@ impl MultiPaxos {
             leader.last_allowed = leader.last_allowed.min(limit);
         }
         leader.fill_through = self.group.fill_through();
-        leader.moved = true;
+        leader.match_advanced = true;
     }
 
-    /// The last slot that this leader may propose in: less than α beyond what is chosen, none whose
-    /// voters have not promised, and none that a leader without a vote leaves to the next one.
+    /// The last slot in which this leader may propose. It is less than α beyond the chosen index,
+    /// its voters have promised, and this node is still one of them.
     #[inline]
     pub(crate) fn limit(&self) -> Index {
         let Role::Leader(leader) = &self.role else {
             return Index::ZERO;
         };
-        let under_way = self.config.0.options.alpha - 1;
-        Index(self.chosen.0.saturating_add(under_way)).min(leader.last_allowed)
+        let in_flight = self.config.0.options.alpha - 1;
+        Index(self.chosen.0.saturating_add(in_flight)).min(leader.last_allowed)
     }
 
     pub(crate) fn change_members(
@@ -181,8 +187,8 @@ impl MultiPaxos {
         }
     }
 
-    /// The newest membership with `changes` made, if they are allowed now: not before everything taken
-    /// over is chosen, for there may be another change in it.
+    /// Applies `changes` to the newest membership, if a change is allowed now. All recovered slots
+    /// must be chosen first, because they may contain another change.
     fn changed(&self, changes: &[MemberChange]) -> Result<Membership, Reason> {
         let Role::Leader(leader) = &self.role else {
             let hint = self.leader_known();
@@ -206,9 +212,12 @@ impl MultiPaxos {
         }
     }
 
-    /// The first voter that does not answer, if the others cannot decide under `next`: nothing would be chosen from the
-    /// change on, and no other change could take it back. Or the first that is behind, if such voters alone could elect a
-    /// leader under `next`: the nodes that leave may be the only others that have the data, and are stopped for good.
+    /// Returns a voter that makes `next` unsafe to adopt:
+    ///
+    /// - an unreachable voter, if the reachable ones are no quorum. Nothing could be chosen after
+    ///   the change, not even its reversal.
+    /// - a lagging voter, if lagging voters alone could elect a leader. The departing nodes may
+    ///   hold the only other copies of the data, and will be shut down.
     fn missing(&self, next: &Membership) -> Option<NodeId> {
         let (options, voters) = (&self.config.options, &next.voters);
         let known = &self.group.newest().1.voters;
@@ -216,7 +225,7 @@ impl MultiPaxos {
             .iter()
             .map(|m| m.node)
             .eq(known.iter().map(|m| m.node));
-        // Without elections there are no heartbeats, and no node is heard.
+        // Without elections there are no heartbeats, so reachability is unknown.
         if is_same || !options.elections {
             return None;
         }
@@ -232,27 +241,29 @@ impl MultiPaxos {
         None
     }
 
-    /// A learner may vote when it lacks no more than what may be under way, and knows of its own
-    /// admission. In a young group a blank disk lacks no more than that either; and the node's last
-    /// report may be of the disk that it had before.
+    /// A learner may be promoted when it is at most α slots behind and knows its own admission. The
+    /// lag alone is not enough: in a short log even a blank disk is within α, and the last report
+    /// may have come from the node's previous disk.
     fn is_caught_up(&self, node: NodeId) -> bool {
         let (admitted, _) = self.group.newest();
-        let known = self.pulse.chosen_at(node);
+        let known = self.heartbeats.chosen_at(node);
         known.is_some_and(|known| {
             known >= admitted && known.0 + self.config.options.alpha >= self.chosen.0
         })
     }
 
-    /// A leader that decides none of the later slots hands over to the voter that has accepted most,
-    /// and rejects what waits.
+    /// A leader that is no longer a voter transfers leadership to the most up-to-date voter, and
+    /// rejects pending requests.
     #[cold]
     pub(crate) fn leave(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, authority) = (self.promised, self.since.lsn());
+        let (ballot, authority) = (self.promised, self.promise_record.lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         leader.lease.give_up();
-        if let Some(target) = best_placed(&leader.windows, &self.pulse, &self.config.options) {
+        if let Some(target) =
+            best_transfer_target(&leader.windows, &self.heartbeats, &self.config.options)
+        {
             let message = Message::Succeed { ballot };
             effects.send_early(target, message, Early::Authority(authority));
         }

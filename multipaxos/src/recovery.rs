@@ -3,7 +3,7 @@
 use crate::{
     config::Config,
     group::Group,
-    heartbeat::Pulse,
+    heartbeat::HeartbeatState,
     node::{MultiPaxos, Role},
     reclaim::Marks,
     record::Record,
@@ -16,28 +16,28 @@ use consensus_core::{
     log::{Eviction, Run},
 };
 
-/// A node while its records are read.
+/// The state of a node during log replay.
 pub(crate) struct Recovery {
     config: Config,
     boot: Boot,
     promised: Ballot,
-    since: Lsn,
+    promise_record: Lsn,
     newest: Lsn,
     slots: Slots,
     chosen: Index,
-    /// What records say about chosen slots after a snapshot whose own record has not been read yet.
+    /// Records about chosen slots that follow a snapshot whose record has not been replayed yet.
     early: Vec<Known>,
-    /// None of these says anything about later slots.
+    /// The highest slot that `early` concerns.
     early_through: Index,
     snapshot: Option<Box<Manifest>>,
     marks: Marks,
 }
 
-/// What a record says about chosen entries.
+/// A record about chosen entries.
 enum Known {
     /// These entries, which are in that record, are chosen.
     Learned(Run, Lsn),
-    /// Everything up to here is chosen as it stands.
+    /// The accepted values up to this slot are chosen.
     Chosen(Index),
 }
 
@@ -49,7 +49,7 @@ impl Recovery {
             config,
             boot,
             promised: Ballot::ZERO,
-            since: Lsn::ZERO,
+            promise_record: Lsn::ZERO,
             newest: Lsn::ZERO,
             slots,
             chosen: Index::ZERO,
@@ -89,13 +89,14 @@ impl Recovery {
             return Err(RecoverError { lsn, reason });
         }
         if ballot > self.promised {
-            (self.promised, self.since) = (ballot, lsn);
+            (self.promised, self.promise_record) = (ballot, lsn);
         }
         Ok(())
     }
 
-    /// Notes what is chosen. The record of the snapshot that it follows may have been released, and written anew
-    /// further on: then it waits for that one. What stands in its slots may be what was not chosen.
+    /// Applies a record about chosen entries. The record of the preceding snapshot may have been
+    /// released and rewritten later in the log. This record is then deferred until that one,
+    /// because its slots may still hold values that were not chosen.
     fn note_chosen(&mut self, known: Known) {
         let next = self.chosen.next();
         let follows = match &known {
@@ -126,9 +127,10 @@ impl Recovery {
         }
     }
 
-    /// Nothing is accepted in a slot that is known as chosen. But the first release forgot chosen entries at a start
-    /// when the record of the snapshot before them had been written anew, and a group that had lost them everywhere
-    /// has chosen others since: those count.
+    /// Forgets that the slots from `first` on were chosen, because a later record accepts values in
+    /// them. That normally cannot happen. But the first release lost chosen entries at startup if
+    /// the preceding snapshot's record had been rewritten. A group that lost them on all nodes has
+    /// chosen other values since, and those count.
     fn forget_from(&mut self, first: Index) {
         if first <= self.chosen {
             self.chosen = first.previous().max(self.slots.base());
@@ -151,7 +153,7 @@ impl Recovery {
         });
     }
 
-    /// What is chosen stays.
+    /// Stores accepted entries, except in chosen slots.
     fn put(&mut self, ballot: Ballot, run: &Run, lsn: Lsn) {
         if let Some(rest) = run.cut(self.chosen.next()..run.last().next()) {
             self.slots.put_written(ballot, rest, lsn);
@@ -159,8 +161,8 @@ impl Recovery {
     }
 
     fn restore(&mut self, manifest: Box<Manifest>) {
-        // The slots may lack what the snapshot covers: a replica learns that a slot is chosen before
-        // its own disk has the entry.
+        // The log may lack slots that the snapshot covers, because a replica can learn that a slot
+        // is chosen before the entry is durable locally.
         self.chosen = self.chosen.max(manifest.index);
         self.slots.compact(manifest.index, manifest.epoch);
         self.snapshot = Some(manifest);
@@ -169,7 +171,7 @@ impl Recovery {
         }
     }
 
-    /// The members, as of the snapshot and what was chosen since.
+    /// Rebuilds the memberships from the snapshot and the entries chosen since.
     fn group(&self, chosen: Index) -> Group {
         let options = &self.config.options;
         let mut group = match &self.snapshot {
@@ -190,12 +192,12 @@ impl Recovery {
         let chosen = self.chosen.max(base);
         let group = self.group(chosen);
         MultiPaxos {
-            own: Ballot {
+            base_ballot: Ballot {
                 round: 0,
                 node: self.config.node,
                 boot: self.boot,
             },
-            pulse: Pulse::new(&group, self.config.node),
+            heartbeats: HeartbeatState::new(&group, self.config.node),
             config: IgnoredInEq(self.config),
             promised: self.promised,
             slots: self.slots,
@@ -211,7 +213,7 @@ impl Recovery {
             own_change: Index::ZERO,
             sending: Vec::new(),
             chosen,
-            told: base,
+            delivered_index: base,
             chosen_recorded: chosen,
             leader_chosen: Index::ZERO,
             ahead: (Index::ZERO, NodeId(0)),
@@ -219,12 +221,12 @@ impl Recovery {
             deferred: Vec::new(),
             acknowledge: None,
             grant: None,
-            since: Since::new(self.since, self.newest),
+            promise_record: Since::new(self.promise_record, self.newest),
             role: Role::Follower,
             leader: Ballot::ZERO,
-            leader_told: None,
-            rest_after: None,
-            rests: None,
+            reported_leader: None,
+            quiesce_after: None,
+            quiesced_round: None,
         }
     }
 }

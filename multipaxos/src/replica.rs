@@ -41,14 +41,16 @@ impl MultiPaxos {
     /// periodically, so that a restarted node can apply entries up to it without waiting for a
     /// leader.
     #[inline]
-    pub(crate) fn tell_chosen(&mut self, effects: &mut Effects<Self>) {
-        if self.told >= self.chosen {
+    pub(crate) fn deliver_chosen(&mut self, effects: &mut Effects<Self>) {
+        if self.delivered_index >= self.chosen {
             return;
         }
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.told = self.slots.deliver(self.told.next(), self.chosen, |run| {
-            effects.emit_early(Event::Committed(run), Early::QuorumHolds);
-        });
+        self.delivered_index =
+            self.slots
+                .deliver(self.delivered_index.next(), self.chosen, |run| {
+                    effects.emit_early(Event::Committed(run), Early::QuorumHolds);
+                });
         if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_EVERY {
             self.record_chosen(effects);
         }
@@ -78,8 +80,8 @@ impl MultiPaxos {
         // A peer's report is valid for one round only, because the peer may have failed since.
         let (ahead, who) = core::mem::take(&mut self.ahead);
         // Do not fetch from a leader that this node cannot hear.
-        let hears =
-            !self.config.options.elections || self.pulse.chosen_at(self.promised.node).is_some();
+        let hears = !self.config.options.elections
+            || self.heartbeats.chosen_at(self.promised.node).is_some();
         let backoff = &mut self.catch_up.backoff;
         if self.leader_chosen > self.chosen && hears {
             // The leader sends its chosen index after the accepts, so the missing slots will not
@@ -163,7 +165,7 @@ impl MultiPaxos {
         for run in runs {
             self.learn(run, chosen, effects);
         }
-        self.doubt_promises(None);
+        self.discard_stale_promises(None);
         self.flush_acceptor(effects);
         if self.chosen > before && chosen > self.chosen {
             self.fetch(from, chosen, effects);

@@ -33,7 +33,7 @@ impl Leader {
 
     /// Rejects the pending proposals and reads of a leader that has stepped down. None of them was
     /// executed.
-    pub(crate) fn refuse_waiting(mut self, effects: &mut Effects<MultiPaxos>) {
+    pub(crate) fn reject_waiting(mut self, effects: &mut Effects<MultiPaxos>) {
         let reason = Reason::NotLeader { hint: None };
         let tokens = self
             .proposed

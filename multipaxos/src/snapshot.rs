@@ -11,48 +11,50 @@ use consensus_core::{
     contract::replicated_log::{Event, Manifest, Membership, SnapshotId},
 };
 
-/// After so many heartbeat rounds without progress, a snapshot is ordered once more if its receiver still needs it. A
-/// transfer that only stalls is not disturbed.
+/// Heartbeat rounds without progress after which a snapshot is requested again, if the receiver
+/// still needs it. This does not disturb a transfer that is merely stalled.
 const QUIET_ROUNDS: u16 = 20;
-/// After so many it may be replaced by a newer one. Ten minutes by default: a receiver whose link or machine
-/// was down for less goes on where it was. The log that is kept for it meanwhile has a bound in bytes.
+/// Rounds without progress after which a newer snapshot may replace the one in transfer. Ten
+/// minutes by default, so that a receiver resumes after a shorter outage. The log retained
+/// meanwhile is bounded in bytes.
 const ROUNDS_MAX: u16 = 12_000;
-/// After so many a disk that asks for room gets back what is kept for the transfer: all groups of a node share one log, and
-/// the bound in bytes is that of one group.
-const ROUNDS_SPARED: u16 = 300;
+/// Rounds without progress after which the slots retained for a transfer may be reclaimed. All
+/// groups of a node share one write-ahead log, while the byte bound is per group.
+const RECLAIM_AFTER_ROUNDS: u16 = 300;
 
-/// A log this short is always kept for a node that is sent a snapshot.
-const KEPT_ANYWAY: usize = 16 << 20;
+/// A log of up to this many bytes is always retained for a snapshot's receiver.
+const RETAINED_BYTES_MIN: usize = 16 << 20;
 
-/// A snapshot for another node. Until it is installed, part of it may have arrived there, which would be lost if a newer
-/// one were sent.
+/// An outgoing snapshot transfer. Switching to a newer snapshot would waste the part that has
+/// already arrived.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Sending {
     pub(crate) to: NodeId,
     manifest: Box<Manifest>,
-    /// The furthest byte that has arrived.
+    /// The highest offset that has arrived.
     bytes: u64,
-    /// What that was when the transfer last failed.
+    /// The value of `bytes` at the last failure.
     failed_at: u64,
-    /// What its receiver knows as chosen, once that has installed it. It now needs the slots that follow. Without them it
-    /// would be sent the next snapshot.
+    /// The receiver's chosen index, once it has installed the snapshot. It now needs the following
+    /// slots, or it would be sent another snapshot.
     reached: Option<Index>,
-    /// The transfer has failed or may have: it is ordered once more when its receiver asks.
+    /// The transfer has or may have failed, and restarts when the receiver next asks.
     is_due: bool,
-    /// Heartbeat rounds since bytes last moved or, once it is installed, its receiver last learned slots.
+    /// Heartbeat rounds without progress: in bytes before the installation, in slots after it.
     quiet: u16,
 }
 
 impl MultiPaxos {
-    /// Has the driver send this node's newest snapshot, unless one is on its way: a newer one would take its place, and
-    /// under steady writes none would ever arrive. Returns what it covers; none if there is none.
+    /// Asks the driver to send the newest snapshot, unless a transfer is in progress: under steady
+    /// writes, always switching to the newest would never finish. Returns the snapshot's last slot,
+    /// or `None` if there is no snapshot.
     pub(crate) fn send_snapshot(
         &mut self,
         to: NodeId,
         effects: &mut Effects<Self>,
     ) -> Option<Index> {
         let base = self.slots.base();
-        // Without the slots that follow it, it would be of no use.
+        // A snapshot is useless once the slots that follow it are trimmed.
         self.sending
             .retain(|sending| sending.to != to || sending.manifest.index >= base);
         // Nothing of a checkpoint is in flight, so the newest snapshot can take its place.
@@ -85,19 +87,21 @@ impl MultiPaxos {
         Some(sending.manifest.index)
     }
 
-    /// What follows a snapshot on its way is kept until its receiver has caught up.
+    /// Lowers `covered` to retain the slots that follow a snapshot in transfer, until its receiver
+    /// has caught up.
     fn needed_after(&self, covered: Index, rounds: u16) -> Index {
         let moving = self.sending.iter().filter(|sending| sending.quiet < rounds);
         let needed = moving.map(|sending| {
             let last = sending.reached.unwrap_or(sending.manifest.index);
             (last, sending.manifest.size)
         });
-        // Slots are held in memory, so what is kept for a transfer has a bound. Once slots after the snapshot are gone, the
-        // rest is of no use to its receiver.
+        // Slots are held in memory, so retention is bounded. Once the first slots after the
+        // snapshot are trimmed, the others are useless to the receiver.
         let is_kept = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);
             let most = self.config.options.keep_bytes.saturating_mul(4);
-            *last >= self.slots.base() && self.slots.bytes() <= most.max(size).max(KEPT_ANYWAY)
+            *last >= self.slots.base()
+                && self.slots.bytes() <= most.max(size).max(RETAINED_BYTES_MIN)
         };
         needed
             .filter(is_kept)
@@ -105,14 +109,14 @@ impl MultiPaxos {
             .fold(covered, Index::min)
     }
 
-    /// The disk asks for room: lets go of slots that a snapshot covers and that were kept only to spare replicas that
-    /// are behind a transfer.
+    /// Frees log space: trims slots that a snapshot covers and that were retained only to spare
+    /// lagging replicas a snapshot transfer.
     pub(crate) fn trim_through(&mut self, last: Index) {
         let Some(manifest) = &self.snapshot else {
             return;
         };
         let (covered, newest) = (manifest.index, manifest.epoch);
-        let through = self.needed_after(covered.min(last), ROUNDS_SPARED);
+        let through = self.needed_after(covered.min(last), RECLAIM_AFTER_ROUNDS);
         let epoch = if through == covered {
             Some(newest)
         } else {
@@ -123,20 +127,20 @@ impl MultiPaxos {
         }
     }
 
-    /// Whether a snapshot is on its way to `node`.
+    /// Whether a snapshot is being sent to `node`.
     pub(crate) fn is_sending_to(&self, node: NodeId) -> bool {
         let mut sending = self.sending.iter();
         sending.any(|sending| sending.to == node && sending.reached.is_none())
     }
 
-    /// A heartbeat round is over, before which everything up to `chosen` was chosen: a transfer without progress for long
-    /// may be tried again.
+    /// Updates the transfers at the end of a heartbeat round, and marks stalled ones for a retry.
+    /// `chosen` is the chosen index at the start of the round.
     pub(crate) fn snapshot_round_over(&mut self, chosen: Index) {
-        let pulse = &self.pulse;
+        let heartbeats = &self.heartbeats;
         self.sending.retain_mut(|sending| {
             sending.quiet += 1;
             sending.is_due |= sending.quiet.is_multiple_of(QUIET_ROUNDS);
-            let reached = pulse.chosen_at(sending.to);
+            let reached = heartbeats.chosen_at(sending.to);
             let reached = reached.filter(|reached| *reached >= sending.manifest.index);
             if reached > sending.reached {
                 (sending.reached, sending.quiet) = (reached, 0);
@@ -145,7 +149,7 @@ impl MultiPaxos {
         });
     }
 
-    /// `bytes` of a snapshot have moved to or from `peer`.
+    /// Records that a transfer to or from `peer` has reached offset `bytes`.
     pub(crate) fn on_snapshot_progress(&mut self, peer: NodeId, id: SnapshotId, bytes: u64) {
         for sending in self.sending.iter_mut().filter(|s| s.to == peer) {
             sending.quiet = 0;
@@ -155,8 +159,8 @@ impl MultiPaxos {
         }
     }
 
-    /// If no more of it arrived than before the last failure, it may be gone or damaged here, or too large there, and is not
-    /// sent again.
+    /// Abandons the snapshot if the transfer got no further than at its previous failure. The file
+    /// may be missing or corrupt here, or too large for the receiver.
     pub(crate) fn on_snapshot_failed(&mut self, peer: NodeId) {
         self.sending.retain_mut(|sending| {
             if sending.to != peer {
@@ -169,10 +173,10 @@ impl MultiPaxos {
     }
 
     pub(crate) fn on_snapshot_sent(&mut self, _through: Index) {
-        self.pulse.leader_spoke |= self.leader != Ballot::ZERO;
+        self.heartbeats.heard_from_leader |= self.leader != Ballot::ZERO;
     }
 
-    /// This node's own snapshot is whole on its disk: what it covers may be trimmed.
+    /// A local snapshot is complete and durable, so the slots that it covers may be trimmed.
     pub(crate) fn on_snapshot_taken(
         &mut self,
         mut manifest: Box<Manifest>,
@@ -185,7 +189,7 @@ impl MultiPaxos {
             return self.send_awaited_snapshot(effects);
         }
         let known = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
-        if manifest.index <= known.max(self.slots.base()) || manifest.index > self.told {
+        if manifest.index <= known.max(self.slots.base()) || manifest.index > self.delivered_index {
             return;
         }
         // A node that joined later is configured with some members to contact, and no entry holds the
@@ -219,17 +223,19 @@ impl MultiPaxos {
         }
     }
 
-    /// Up to where slots may go: `covered`, less what is kept for replicas that are a little behind.
+    /// The last slot that may be trimmed: `covered`, minus the slots retained for slightly lagging
+    /// replicas.
     fn trimming_point(&self, covered: Index) -> Index {
         let covered = self.needed_after(covered, ROUNDS_MAX);
         let Role::Leader(leader) = &self.role else {
             return covered;
         };
-        // A window counts what is chosen as accepted, also where it is missing. A node that is silent may be starting
-        // again. Without elections there are no heartbeats, and no reports.
+        // Prefer heartbeat reports, because a window counts chosen slots as accepted even if the
+        // peer lacks them. Include silent nodes, which may be restarting. Without elections there
+        // are no reports.
         let reports = self.config.options.elections;
         let reached = leader.windows.iter().map(|window| match reports {
-            true => self.pulse.reported(window.peer),
+            true => self.heartbeats.reported(window.peer),
             false => window.through,
         });
         let behind = reached.min().unwrap_or(covered);
@@ -250,8 +256,8 @@ impl MultiPaxos {
         through
     }
 
-    /// Another node's snapshot is whole, synced and verified here: the state begins anew from it. What
-    /// stands in later slots stays, for it was accepted there.
+    /// Installs a received snapshot, which is complete, durable and verified. Later slots are kept,
+    /// because this node has accepted their values.
     pub(crate) fn on_snapshot_received(
         &mut self,
         manifest: Box<Manifest>,
@@ -269,15 +275,15 @@ impl MultiPaxos {
             manifest: manifest.clone(),
         });
         self.slots.compact(manifest.index, manifest.epoch);
-        (self.chosen, self.told) = (manifest.index, manifest.index);
+        (self.chosen, self.delivered_index) = (manifest.index, manifest.index);
         self.group = Arc::new(Group::restored(&manifest, &self.config.options));
         (self.group_changed, self.unsettled) = (true, None);
         self.update_admission();
-        self.doubt_promises(None);
+        self.discard_stale_promises(None);
         self.chosen_recorded = manifest.index;
         self.snapshot = Some(manifest.clone());
-        // Held, and so is every event behind it: the application never applies the next entry to the
-        // old state.
+        // This event and all later ones wait for the disk, so the application never applies the
+        // next entry to the old state.
         effects.emit(Event::Restore(manifest));
     }
 }

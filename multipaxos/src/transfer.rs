@@ -1,9 +1,9 @@
-//! Leadership transfer: the target campaigns, and outranks the leader as any other node would. A node
-//! that is asked to hand leadership to itself campaigns at once.
+//! Leadership transfer: the target campaigns and preempts the leader with a higher ballot. A node
+//! that is asked to transfer leadership to itself campaigns immediately.
 
 use crate::{
     config::Options,
-    heartbeat::Pulse,
+    heartbeat::HeartbeatState,
     message::Message,
     node::{MultiPaxos, Role},
     requests::reject,
@@ -16,10 +16,10 @@ use consensus_core::{
 /// Heartbeat rounds after which a transfer has failed.
 const ROUNDS: u8 = 4;
 
-/// A transfer under way.
+/// A pending leadership transfer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct LeadershipTransfer {
-    /// None once the application no longer waits for it.
+    /// `None` once the application has cancelled the request.
     pub(crate) token: Option<Token>,
     to: NodeId,
     /// The target has been asked to campaign.
@@ -28,13 +28,17 @@ pub(crate) struct LeadershipTransfer {
     rounds: u8,
 }
 
-/// The voter that knows most as chosen, of those that answer heartbeats. What it has accepted counts only between equals:
-/// before that there may be gaps, which it would have to fill before it could lead.
-pub(crate) fn best_placed(windows: &[Window], pulse: &Pulse, options: &Options) -> Option<NodeId> {
-    // Without elections there are no heartbeats to be answered.
-    let answers = |peer| !options.elections || pulse.chosen_at(peer).is_some();
+/// The reachable voter with the highest chosen index. Accepted slots only break ties, because they
+/// may follow gaps that the voter would have to fill before it could lead.
+pub(crate) fn best_transfer_target(
+    windows: &[Window],
+    heartbeats: &HeartbeatState,
+    options: &Options,
+) -> Option<NodeId> {
+    // Without elections there are no heartbeats, so assume that every peer is reachable.
+    let answers = |peer| !options.elections || heartbeats.chosen_at(peer).is_some();
     let able = windows.iter().filter(|w| w.votes && answers(w.peer));
-    able.max_by_key(|w| (pulse.chosen_at(w.peer), w.through))
+    able.max_by_key(|w| (heartbeats.chosen_at(w.peer), w.through))
         .map(|w| w.peer)
 }
 
@@ -46,12 +50,12 @@ impl MultiPaxos {
         to: Option<NodeId>,
         effects: &mut Effects<Self>,
     ) {
-        // This node may campaign whenever it likes: no leader has to be asked.
+        // A node needs no permission from the leader to campaign.
         if to == Some(self.config.node) && !matches!(self.role, Role::Leader(_)) {
             if !self.is_voter() {
                 return reject(Some(token), Reason::Impossible, effects);
             }
-            if !self.is_bound(now, self.own, Ballot::ZERO) {
+            if !self.is_bound(now, self.base_ballot, Ballot::ZERO) {
                 return self.campaign(Ballot::ZERO, effects);
             }
             // Only the leader can release this node from its lease, so the request goes there.
@@ -69,7 +73,7 @@ impl MultiPaxos {
         if leader.transfer.is_some() {
             return refuse(Reason::Busy);
         }
-        let best = || best_placed(&leader.windows, &self.pulse, &self.config.options);
+        let best = || best_transfer_target(&leader.windows, &self.heartbeats, &self.config.options);
         let votes = |node| leader.windows.iter().any(|w| w.peer == node && w.votes);
         let Some(target) = to.or_else(best).filter(|node| votes(*node)) else {
             return refuse(Reason::Impossible);
@@ -80,27 +84,28 @@ impl MultiPaxos {
             is_asked: false,
             rounds: ROUNDS,
         });
-        // A node that is far behind would first have to learn all that it lacks, and no command would be served meanwhile.
+        // Wait for a lagging target: while it caught up as a candidate, no command would be served.
         if to.is_none() || self.keeps_up(target) {
-            self.ask_to_succeed(effects);
+            self.ask_target_to_campaign(effects);
         }
     }
 
-    /// The target may be elected at any moment from now on: no lease counts any more.
-    fn ask_to_succeed(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, since) = (self.promised, self.since.lsn());
+    /// Asks the target to campaign. It may be elected at any moment from now on, so the lease is
+    /// given up.
+    fn ask_target_to_campaign(&mut self, effects: &mut Effects<Self>) {
+        let (ballot, authority) = (self.promised, self.promise_record.lsn());
         if let Role::Leader(leader) = &mut self.role
             && let Some(transfer) = &mut leader.transfer
         {
             (transfer.is_asked, transfer.rounds) = (true, ROUNDS);
             leader.lease.give_up();
             let message = Message::Succeed { ballot };
-            effects.send_early(transfer.to, message, Early::Authority(since));
+            effects.send_early(transfer.to, message, Early::Authority(authority));
         }
     }
 
-    /// A transfer has failed if the leader still leads after some rounds, or its target has not caught up by then. The
-    /// leader has served all the while.
+    /// Fails the transfer if, after [`ROUNDS`] rounds, the target has not caught up or this node
+    /// still leads. The leader keeps serving during a transfer.
     pub(crate) fn transfer_round_over(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -112,7 +117,7 @@ impl MultiPaxos {
         if transfer.rounds > 0 {
             let (target, is_asked) = (transfer.to, transfer.is_asked);
             if !is_asked && self.keeps_up(target) {
-                self.ask_to_succeed(effects);
+                self.ask_target_to_campaign(effects);
             }
             return;
         }
@@ -122,8 +127,8 @@ impl MultiPaxos {
         leader.transfer = None;
     }
 
-    /// A node that stands for election already goes on under its own ballot, which outranks the leader's. Now
-    /// no lease of that leader stands against it any more.
+    /// Campaigns at the leader's request. A node that is already a candidate keeps its higher
+    /// ballot and asks again, now that the leader has released its lease.
     pub(crate) fn on_succeed(
         &mut self,
         now: Time,
@@ -139,9 +144,9 @@ impl MultiPaxos {
             promises.released = ballot;
             return self.ask_promises(effects);
         }
-        if self.obeys(from, ballot, effects)
+        if self.accepts_leader(from, ballot, effects)
             && matches!(self.role, Role::Follower)
-            && !self.is_bound(now, self.own, ballot)
+            && !self.is_bound(now, self.base_ballot, ballot)
         {
             self.campaign(ballot, effects);
         }

@@ -51,7 +51,7 @@ pub(crate) struct Window {
     /// The latest round in which it granted a lease.
     pub(crate) granted: u64,
     /// The latest heartbeat round in which it agreed to quiesce.
-    pub(crate) accepted_rest: u64,
+    pub(crate) accepted_quiesce_round: u64,
 }
 
 impl Window {
@@ -72,7 +72,7 @@ impl Window {
             announced: None,
             round: 0,
             granted: 0,
-            accepted_rest: 0,
+            accepted_quiesce_round: 0,
         }
     }
 

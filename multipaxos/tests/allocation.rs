@@ -1,6 +1,5 @@
-//! Memory allocations of a command: its place in a run, and nothing besides. However many commands a
-//! batch has, the batch is one run, and the run is one allocation that leader, disks, acceptors and
-//! applications share.
+//! Allocations per command. A batch of any size is one run, and the run is one allocation that the
+//! leader, disks, acceptors and applications share.
 
 use consensus_core::{
     Algorithm, Index, Input, NodeId, Protocol,
@@ -37,8 +36,8 @@ fn led() -> Bare<MultiPaxos> {
     group
 }
 
-/// What `BATCHES` batches of `size` commands cost, without what the client makes: its commands. What is
-/// executed then goes, as it would in any node that lives long.
+/// The allocations of `BATCHES` batches of `size` commands, excluding the client's commands.
+/// Applied entries are then trimmed, as on a long-running node.
 fn round(group: &mut Bare<MultiPaxos>, last: &mut u64, size: u64, payload: &[u8]) -> Stats {
     let mut batch = Commands::default();
     (0..size).for_each(|_| batch.push(payload));
@@ -80,7 +79,7 @@ fn round(group: &mut Bare<MultiPaxos>, last: &mut u64, size: u64, payload: &[u8]
     stats
 }
 
-/// One test, because the counter counts for the whole process.
+/// A single test, because the allocation counter is process-wide.
 #[test]
 fn a_batch_of_commands_is_one_allocation_whatever_its_size() {
     let mut group = led();

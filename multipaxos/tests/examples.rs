@@ -14,7 +14,8 @@ use std::{
     thread,
 };
 
-/// One cluster at a time: more processes that elect leaders would only measure the machine.
+/// Runs one cluster at a time, because more processes would overload the machine and disturb
+/// elections.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -37,13 +38,13 @@ fn token(holder: &mut Listening, name: &str) -> u64 {
     token.expect(&line).parse().unwrap()
 }
 
-/// What the lock protects: one client at a time uses it.
+/// The resource that the lock protects.
 #[derive(Default)]
 struct Printer {
-    /// It has seen tokens up to this one.
+    /// The highest token seen.
     seen: Mutex<u64>,
-    /// Held while a process is down. The next holder may have the lock before the last one has heard that it is rid of it:
-    /// with two processes down neither would hear anything again.
+    /// Held while a process is down. The next holder may get the lock before the previous one
+    /// learns of its release, and with two processes down neither would get another response.
     outage: Mutex<()>,
 }
 
@@ -134,7 +135,7 @@ fn signal(name: &str, client: &Listening) {
     assert!(kill.status().unwrap().success());
 }
 
-/// Its lease is over before it knows: what it does then is refused by its token.
+/// Its lease expires without its knowledge, and its stale token gets its later actions rejected.
 #[test]
 fn a_holder_that_was_stopped_gives_up_when_it_goes_on() {
     let _alone = alone();

@@ -1,4 +1,5 @@
-//! Load test with hostile connections: what they cost a node in memory, and what an honest client notices.
+//! Load test with hostile connections: measures their memory cost to a node, and their effect on an
+//! honest client.
 //!
 //! ```text
 //! cargo run --release -p net-quic --example hostile            # everything, about three minutes
@@ -15,9 +16,9 @@
 //! | `oversize` | a good hello, then a frame that claims 4 GiB, again and again for ten seconds |
 //! | `flood` | handshakes from one address for ten seconds: without a certificate to show, and silent |
 //!
-//! A second process attacks, so that the memory is the node's alone; it connects from 127.0.0.2. During
-//! each attack a client calls without a pause, and another client connects. A call that fails is counted,
-//! and ends the program with status 1 at the end.
+//! The attack runs in a second process, from 127.0.0.2, so that the measured memory is only the
+//! node's. Meanwhile one client sends requests continuously, and another connects. If any request
+//! fails, the program exits with status 1 at the end.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -43,7 +44,7 @@ const ATTACKS: [&str; 7] = [
 const CONNECTIONS: usize = 10_000;
 const SLOW: usize = 1_000;
 const GARBAGE: usize = 1 << 30;
-/// The duration of attacks that would never end.
+/// The duration of open-ended attacks.
 const LASTING: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -71,8 +72,8 @@ async fn main() {
             }
         }
         [attack] if ATTACKS.contains(&attack) => failed += node(attack).await,
-        [attack, address, folder] if ATTACKS.contains(&attack) => {
-            let ca = ClusterCa::load(Path::new(folder)).unwrap();
+        [attack, address, directory] if ATTACKS.contains(&attack) => {
+            let ca = ClusterCa::load(Path::new(directory)).unwrap();
             let address = address.parse().expect("an address");
             Stranger { address, ca }.attack(attack).await;
         }
@@ -87,16 +88,16 @@ async fn main() {
     }
 }
 
-/// The authority's files, which the second process reads.
-struct Folder(PathBuf);
+/// The CA's files, which the second process reads.
+struct TestDirectory(PathBuf);
 
-impl Drop for Folder {
+impl Drop for TestDirectory {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// The second process. It ends with this one.
+/// The second process, which is killed on drop.
 struct Attacker(Child);
 
 impl Drop for Attacker {
@@ -106,12 +107,13 @@ impl Drop for Attacker {
     }
 }
 
-/// How many calls of honest clients failed.
+/// Returns the number of failed requests of honest clients.
 async fn node(attack: &str) -> usize {
-    let folder = Folder(std::env::temp_dir().join(format!("hostile-{}", std::process::id())));
-    std::fs::create_dir_all(&folder.0).unwrap();
+    let directory =
+        TestDirectory(std::env::temp_dir().join(format!("hostile-{}", std::process::id())));
+    std::fs::create_dir_all(&directory.0).unwrap();
     let ca = ClusterCa::generate(CLUSTER).unwrap();
-    ca.save(&folder.0).unwrap();
+    ca.save(&directory.0).unwrap();
     let mut limits = Limits::default();
     if attack == "idle" {
         (limits.clients, limits.clients_of_one) = (2 * CONNECTIONS, 2 * CONNECTIONS);
@@ -144,7 +146,7 @@ async fn node(attack: &str) -> usize {
     let mut attacker = Attacker(
         Command::new(std::env::current_exe().unwrap())
             .args([attack, &address.to_string()])
-            .arg(&folder.0)
+            .arg(&directory.0)
             .spawn()
             .unwrap(),
     );
@@ -152,7 +154,7 @@ async fn node(attack: &str) -> usize {
     let began = Instant::now();
     let mut new_peer = tokio::spawn(new_peer(ca, address));
     let mut joined = None;
-    // Until the attack is over, or nothing more comes of it.
+    // Run until the attack is over, or for at most 90 s.
     while began.elapsed() < Duration::from_secs(90) && attacker.0.try_wait().unwrap().is_none() {
         calls.one(&worker).await;
         most = most.max(resident());
@@ -183,7 +185,7 @@ async fn node(attack: &str) -> usize {
         .collect();
     println!("{attack}: counted  {}", refused.join(", "));
     drop(attacker);
-    // Connections that are gone are forgotten after the idle timeout.
+    // Dead connections are released after the idle timeout.
     sleep(Duration::from_secs(8)).await;
     println!("{attack}: after    {} MiB", resident() >> 20);
     calls.failed + usize::from(joined.is_none())
@@ -195,7 +197,7 @@ fn client(ca: &ClusterCa, address: SocketAddr) -> Client {
     Client::connect(nodes, &identity, Limits::default(), None).unwrap()
 }
 
-/// Connects in the middle of the attack. Returns how long it took until it was answered, if it was.
+/// Connects during the attack. Returns the time until the first response, if there is one.
 async fn new_peer(ca: ClusterCa, address: SocketAddr) -> Option<Duration> {
     sleep(Duration::from_secs(2)).await;
     let began = Instant::now();
@@ -204,7 +206,7 @@ async fn new_peer(ca: ClusterCa, address: SocketAddr) -> Option<Duration> {
     (calls.failed == 0).then(|| began.elapsed())
 }
 
-/// One call after another.
+/// Sends requests sequentially.
 #[derive(Default)]
 struct Calls {
     took: Vec<Duration>,
@@ -232,7 +234,7 @@ impl Calls {
     }
 }
 
-/// Bytes of this process that are in memory.
+/// The resident memory of this process, in bytes.
 fn resident() -> u64 {
     // Not `statm`, which counts pages: some ARM systems have larger ones.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -269,13 +271,13 @@ impl Stranger {
         dialled.await.ok()
     }
 
-    /// Connections that stay, for `lasting` after the last has come, and send a byte of a frame
-    /// every half second, or nothing.
+    /// Holds connections for `lasting` after the last one opens. Each sends nothing, or one byte of
+    /// a frame every half second.
     async fn stay(&self, count: usize, lasting: Duration, says: Option<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
         let at_once = Arc::new(Semaphore::new(16));
         let mut kept = JoinSet::new();
-        // Some sockets, as some machines would have.
+        // Use several sockets, to simulate several machines.
         let sockets: Vec<_> = (0..16).map(|_| hostile::socket_at(2).unwrap()).collect();
         for number in 0..count {
             let turn = at_once.clone().acquire_owned().await.unwrap();
@@ -292,7 +294,7 @@ impl Stranger {
                     return;
                 };
                 if let Some(byte) = says {
-                    // A frame of 64 KiB, begun.
+                    // Start a frame of 64 KiB.
                     let mut wrote = stream.write_all(&(64_u32 << 10).to_le_bytes()).await;
                     while wrote.is_ok() {
                         sleep(Duration::from_millis(500)).await;
@@ -307,7 +309,7 @@ impl Stranger {
             .await;
     }
 
-    /// Packets of noise, as fast as the system takes them.
+    /// Sends random packets as fast as possible.
     fn packets(&self) {
         let socket = UdpSocket::bind(("127.0.0.2", 0)).unwrap();
         let mut noise = 0x9e37_79b9_7f4a_7c15_u64;
@@ -320,7 +322,7 @@ impl Stranger {
                 word.copy_from_slice(&noise.to_le_bytes());
             }
             if noise.is_multiple_of(3) {
-                // The first bytes of a handshake, so that it is looked into.
+                // Start like a handshake, so that the packet is parsed further.
                 packet[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]);
             }
             if socket.send_to(&packet, self.address).is_ok() {
@@ -329,7 +331,7 @@ impl Stranger {
         }
     }
 
-    /// A good hello and something else after it, on 16 connections at a time.
+    /// Sends a valid hello followed by other bytes, on 16 connections at a time.
     async fn again(&self, what: fn(usize) -> Vec<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
         let until = Instant::now() + LASTING;
@@ -353,7 +355,8 @@ impl Stranger {
         futures_util::future::join_all((0..16).map(one)).await;
     }
 
-    /// Handshakes, on 128 sockets at a time: half show no certificate, half fall silent after it.
+    /// Starts handshakes on 128 sockets at a time. Half present no certificate, and half go silent
+    /// afterwards.
     async fn flood(&self) {
         let identity = self.ca.issue(Role::Client).unwrap();
         let configs = [true, false].map(|shows| self.config(&identity, shows));

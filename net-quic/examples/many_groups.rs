@@ -1,4 +1,5 @@
-//! A hundred Raft groups on three nodes: each counts for itself, and all share a log, a socket and a certificate.
+//! A hundred Raft groups on three nodes. Each has its own counter, and all share a log, a socket
+//! and a certificate.
 //!
 //! ```text
 //! A=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003                         # in every terminal
@@ -68,7 +69,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
-        // Warnings only: every group would say who leads it. The node goes on when its terminal is closed.
+        // Log only warnings, or every group would announce its leader. The node keeps running if
+        // its terminal is closed.
         let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
         log.with_max_level(tracing::Level::WARN)
             .with_ansi(false)
@@ -76,8 +78,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
             .init();
         let settings = cluster.host_settings(NodeId(number.parse()?))?;
         let (host, limits) = (cluster.start_host(settings).await?, cluster.log_limits());
-        // Whatever ends one group, such as a command at which its application panics, leaves the others serving. A disk
-        // that fails ends them all, for they share it.
+        // A failure of one group, such as a panic in its application, leaves the others serving. A
+        // disk failure stops them all, because they share the disk.
         let mut groups = JoinSet::new();
         for group in (1..=100).map(GroupId) {
             let settings = ReplicaSettings::<Raft>::new(group, [1, 2, 3].map(NodeId));

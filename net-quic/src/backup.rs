@@ -80,7 +80,8 @@ impl Default for BackupOptions {
 pub enum BackupError {
     /// The node has no data directory or no replicated log.
     #[error(
-        "this node keeps no state that could be backed up: only raft, multipaxos and shards do, and not in memory"
+        "this node keeps no state that could be backed up: only raft, multipaxos and shards do, \
+         and only with a data directory"
     )]
     NothingKept,
     /// Most nodes run groups, but not the default group 0.
@@ -90,31 +91,33 @@ pub enum BackupError {
     #[error("these nodes have shards: back them up with `Client::backup_shards`")]
     HasShards,
     /// A shard backup or restore was requested from nodes without shards.
-    #[error("these nodes have no shards: name those of a store that has")]
+    #[error("these nodes have no shards: connect to the nodes of a sharded store")]
     NoShards,
     /// Not all shards respond.
-    #[error("not every shard answers: each needs a majority of its replicas")]
+    #[error("not every shard responds: each needs a majority of its replicas")]
     ShardsUnled,
     /// Every attempt at a consistent cut was rejected or interrupted by an election.
     #[error(
-        "the shards could not be read at one moment: each needs a leader that stays until all is read; try again when they have"
+        "the shards could not be read at one moment: each must keep its leader until the backup \
+         is complete; retry when the leaders are stable"
     )]
     NoCut,
     /// A key and its value were written under a larger message size limit than the current one.
     #[error(
-        "a key with its value is longer than a message may be: raise the limits of nodes and client to what they were"
+        "a key with its value exceeds the message size limit: restore the earlier limits on the \
+         nodes and the client"
     )]
     KeyTooLong,
     /// Nothing has ever been committed.
     #[error("the log is empty: there is nothing to back up")]
     Empty,
     /// The node could not write its state to its own disk first.
-    #[error("the node could not keep its state: {0}; make room in its data folder")]
+    #[error("the node could not write a snapshot: {0}; free space in its data directory")]
     NotKept(String),
     /// There is no leader, so the set of acknowledged writes is unknown.
     #[error(
-        "no node leads, so it is not known what has been acknowledged: wait for a leader; if most nodes are lost, \
-         found a new cluster on what is left"
+        "no node leads, so the set of acknowledged writes is unknown: wait for a leader; if most \
+         nodes are lost, recover a new cluster from the survivors"
     )]
     NoLeader,
     /// A node did not respond, or rejected a request.
@@ -126,7 +129,8 @@ pub enum BackupError {
     /// The node deleted the snapshot being copied, because the copy stalled for too long or the
     /// node restarted. The node itself is healthy.
     #[error(
-        "the node has a newer state by now, and the one that was being copied is gone: take the backup again"
+        "the node has replaced the snapshot that was being copied with a newer one: take the \
+         backup again"
     )]
     Outdated,
     /// The backup cannot be written.
@@ -138,7 +142,7 @@ pub enum BackupError {
         source: io::Error,
     },
     /// A node sent an invalid response.
-    #[error("node {0} answers something that is no backup")]
+    #[error("node {0} sent an invalid response to a backup request")]
     Nonsense(NodeId),
     /// The source node lacks acknowledged writes and is not receiving them.
     #[error("node {0} is not catching up with the leader: check its connections and its disk")]
@@ -316,7 +320,7 @@ fn log_failover(progress: BackupProgress<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{target::tests::Folder, *};
+    use super::{target::tests::TestDirectory, *};
     use crate::{
         ClusterCa, Gateway, Limits, Role,
         client::connection::tests::{CLUSTER, bind},
@@ -353,8 +357,8 @@ mod tests {
         let addresses = [(NodeId(1), host.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
-        let folder = Folder::new("groups");
-        let (file, options) = (folder.0.join("a.backup"), BackupOptions::default());
+        let directory = TestDirectory::new("groups");
+        let (file, options) = (directory.0.join("a.backup"), BackupOptions::default());
         let taken = operator.unwrap().backup(&file, &options).await;
         assert!(matches!(taken, Err(BackupError::NoGroup)), "{taken:?}");
     }

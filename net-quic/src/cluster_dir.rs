@@ -1,10 +1,11 @@
-//! A whole cluster from one folder: its authority, all certificates, and the nodes' disks.
+//! Runs a whole cluster from one directory, which holds its CA, all certificates and the nodes'
+//! data.
 //!
-//! The folder is made once, on one machine. Nodes on other machines get a folder of the same name with their part of it,
-//! copied before their first start: node N needs `ca.pem`, `node-N.pem`, `node-N.key` and `data-N`, and `revoked.pem` if
-//! there is one. If its program also calls the group, as a web service does, it needs `client.pem` and `client.key` too.
-//! The program then finds the folder and opens it. Made anew on each machine it would be another cluster each
-//! time. `ca.key` signs certificates, so it is copied to no node.
+//! Create the directory once, on one machine. Before a node on another machine first starts, copy
+//! its files into a directory of the same name there: node N needs `ca.pem`, `node-N.pem`,
+//! `node-N.key` and `data-N`, and `revoked.pem` if it exists. If its program is also a client, like
+//! a web service, it needs `client.pem` and `client.key` too. Creating the directory on each
+//! machine would create separate clusters. `ca.key` signs certificates, so copy it to no node.
 //!
 //! ```no_run
 //! use consensus_core::NodeId;
@@ -14,10 +15,10 @@
 //! # ) -> Result<(), Box<dyn std::error::Error>> {
 //! let addresses = ["10.0.0.1:7000".parse()?, "10.0.0.2:7000".parse()?, "10.0.0.3:7000".parse()?];
 //! let cluster = ClusterDir::open_or_create("cluster".as_ref(), &addresses)?;
-//! // At each node, with its own number:
+//! // On each node, with its own ID:
 //! let mut node = cluster.start::<A, _>(NodeId(1), machine).await?;
 //! if node.wait_until_ready().await.is_none() {
-//!     return Ok(node.wait().await?); // It has ended, and this says why.
+//!     return Ok(node.wait().await?); // The node has stopped; this returns the reason.
 //! }
 //! // Anywhere:
 //! let mut session = cluster.client()?.session(std::time::Duration::from_secs(10)).await?;
@@ -58,53 +59,53 @@ use std::{
 /// A snapshot is taken when this many bytes of commands have been applied since the last one.
 const SNAPSHOT_BYTES: usize = 64 << 20;
 
-/// How many clients may wait for their transactions at a node.
+/// The most transactions for which clients may wait at one node.
 const TRANSACTIONS_MAX: usize = 1024;
-/// The log keeps the outcomes that a participant has carried out until there are so many.
+/// The most applied outcomes that a participant retains in its log.
 const OUTCOMES_MAX: usize = 1024;
 
-/// A folder with everything that a cluster's processes on this machine need.
+/// A directory with everything that a cluster's processes on this machine need.
 #[derive(Clone, Debug)]
 pub struct ClusterDir {
     dir: PathBuf,
     addresses: BTreeMap<NodeId, SocketAddr>,
-    /// Later members, for clients on machines without nodes.
+    /// Members that joined later, for clients on machines without nodes.
     contacts: BTreeMap<NodeId, SocketAddr>,
     snapshot_bytes: usize,
 }
 
-/// Why a cluster's folder cannot be used.
+/// Why a cluster directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterDirError {
-    /// A certificate or a key cannot be made, written or read.
+    /// A certificate or key cannot be created, written or read.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// A node's disk cannot be formatted.
+    /// A node's data directory cannot be formatted.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The system refused.
-    #[error("{} cannot be made", dir.display())]
+    /// An I/O operation failed.
+    #[error("cannot create {}", dir.display())]
     Io {
-        /// Which folder.
+        /// The directory.
         dir: PathBuf,
-        /// The system's error.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The folder is there and empty. Nothing was made in it.
+    /// The directory exists but is empty. Nothing was created in it.
     #[error(
-        "{} is empty: if it is the place of a disk, mount the disk; for a new cluster name a folder that does not exist yet, \
-         such as {}",
+        "{} is empty: if it is a mount point, mount the disk; for a new cluster, name a directory \
+         that does not exist yet, such as {}",
         dir.display(),
         dir.join("cluster").display()
     )]
     Empty {
-        /// Which folder.
+        /// The directory.
         dir: PathBuf,
     },
 }
 
-/// Whether a folder holds nothing but what a new file system has.
+/// Whether a directory is empty, apart from the `lost+found` of a new file system.
 fn is_empty(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|mut entries| {
         entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND))
@@ -112,20 +113,21 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 impl ClusterDir {
-    /// The cluster in `dir`, whose founders, numbered from 1, are at `addresses`. A folder that is not there
-    /// is made: an authority, certificates for the nodes and for clients, and an empty disk for each
-    /// node. A folder that is there is left as it is: a disk that was lost is never made anew by this. One that is
-    /// there and empty is an error, because its disk may not be mounted.
+    /// Opens the cluster in `dir`, whose initial members are at `addresses` and have IDs from 1.
     ///
-    /// The founders stay the same for ever. A node that [joins](Self::join) is never added to `addresses`, nor is one left
-    /// out that was removed: the nodes would refuse to start.
+    /// If `dir` does not exist, creates it with a CA, certificates for nodes and clients, and a
+    /// formatted data directory per node. An existing directory is left unchanged, so a lost data
+    /// directory is never recreated. An empty one is an error, because its disk may not be mounted.
+    ///
+    /// The initial members never change. Do not add a node that [joins](Self::join) to `addresses`,
+    /// or omit one that was removed: the nodes would not start.
     ///
     /// # Errors
     /// [`ClusterDirError`].
     pub fn open_or_create(dir: &Path, addresses: &[SocketAddr]) -> Result<Self, ClusterDirError> {
         let cluster = Self::at(dir, addresses);
         if !dir.exists() {
-            // False: another process was faster, and its folder counts.
+            // `Ok(false)` means that another process created the directory first, which is fine.
             cluster.create(|_| Ok::<_, ClusterDirError>(()))?;
         } else if is_empty(dir) {
             let dir = cluster.dir;
@@ -134,7 +136,7 @@ impl ClusterDir {
         Ok(cluster)
     }
 
-    /// The folder `dir`, which may not exist.
+    /// A handle to `dir`, which need not exist.
     pub(crate) fn at(dir: &Path, addresses: &[SocketAddr]) -> Self {
         Self {
             dir: dir.components().collect(),
@@ -144,10 +146,10 @@ impl ClusterDir {
         }
     }
 
-    /// Makes the folder, with what `seed` writes into its nodes' disks. False when there is one already, which is left as
-    /// it is.
+    /// Creates the directory, and lets `seed` write the nodes' initial data. Returns false, and
+    /// changes nothing, if the directory already exists.
     ///
-    /// All is written under another name first: a folder of this name is always complete.
+    /// It is built under a temporary name and then renamed, so it is never seen incomplete.
     pub(crate) fn create<E: From<ClusterDirError>>(
         &self,
         seed: impl FnOnce(&Self) -> Result<(), E>,
@@ -175,7 +177,7 @@ impl ClusterDir {
         named
     }
 
-    /// Makes all certificates and disks.
+    /// Creates all certificates and data directories.
     fn fill(&self) -> Result<(), ClusterDirError> {
         let id = crate::random::bytes().map_err(|source| ClusterDirError::Io {
             dir: self.dir.clone(),
@@ -193,7 +195,7 @@ impl ClusterDir {
         for node in self.addresses.keys() {
             disks.insert(*node, node::init(&self.data(*node), cluster, *node)?);
         }
-        // Each knows all disks from the start, whichever node it meets first.
+        // Record all disk IDs now, so that no node has to trust the first disk that it meets.
         for node in self.addresses.keys() {
             let dir = self.data(*node);
             let written = node::found(&dir, &disks);
@@ -210,27 +212,30 @@ impl ClusterDir {
         )
     }
 
-    /// A node's data folder.
+    /// A node's data directory.
     #[must_use]
     pub fn data(&self, node: NodeId) -> PathBuf {
         self.dir.join(format!("data-{node}"))
     }
 
-    /// A client of all nodes. It has to reach one at first: a founder, a node that has [joined](Self::join) on this machine,
-    /// or one of [`with_contacts`](Self::with_contacts). Call it inside a tokio runtime: the client ends with that.
+    /// Creates a client. It has to reach one node initially: an initial member, a node that has
+    /// [joined](Self::join) on this machine, or one given to
+    /// [`with_contacts`](Self::with_contacts). Must be called inside a tokio runtime, and works
+    /// until that runtime shuts down.
     ///
     /// # Errors
-    /// When no socket can be had, or the certificate cannot be read.
+    /// If no socket can be opened, or the certificate cannot be read.
     pub fn client(&self) -> Result<Client, NetError> {
         self.client_as(Role::Client)
     }
 
-    /// A client that may change members and leader by the methods of
-    /// [`Management`](consensus_core::runtime::Management): `cluster.operator()?.remove(NodeId(2), timeout)`. Call it
-    /// inside a tokio runtime: the client ends with that.
+    /// Creates a client that may also change the membership and the leader through
+    /// [`Management`](consensus_core::runtime::Management), as in
+    /// `cluster.operator()?.remove(NodeId(2), timeout)`. Must be called inside a tokio runtime, and
+    /// works until that runtime shuts down.
     ///
     /// # Errors
-    /// When no socket can be had, or the certificate cannot be read.
+    /// If no socket can be opened, or the certificate cannot be read.
     pub fn operator(&self) -> Result<Client, NetError> {
         self.client_as(Role::Operator)
     }
@@ -250,11 +255,11 @@ impl ClusterDir {
         Ok(client)
     }
 
-    /// What a node of this cluster is started with: durable, the application on a task of its own. A node that has
-    /// [joined](Self::join) goes on so, at the same address.
+    /// The settings for a node of this cluster: durable, with the application on its own task. A
+    /// node that has [joined](Self::join) keeps that role and its address.
     ///
     /// # Errors
-    /// When its certificate cannot be read.
+    /// If its certificate cannot be read.
     pub fn settings<A: Runnable>(&self, node: NodeId) -> Result<Settings<A>, NetError> {
         let identity = self.node_identity(node)?;
         let cluster = identity.name().cluster;
@@ -268,10 +273,10 @@ impl ClusterDir {
         Ok(settings)
     }
 
-    /// What a node of this cluster with many groups is started with: durable.
+    /// The settings for a durable host of many groups in this cluster.
     ///
     /// # Errors
-    /// When its certificate cannot be read.
+    /// If its certificate cannot be read.
     pub fn host_settings(&self, node: NodeId) -> Result<HostSettings, NetError> {
         let identity = self.node_identity(node)?;
         let cluster = identity.name().cluster;
@@ -280,8 +285,9 @@ impl ClusterDir {
         Ok(settings)
     }
 
-    /// The same cluster, whose clients also ask these nodes: members that have joined on other machines. Needed once no founder
-    /// is a member any more. From any node that it reaches a client learns of all members.
+    /// Makes clients also contact these nodes, such as members that have joined on other machines.
+    /// This is required once all initial members have been removed. A client learns all members
+    /// from any node that it reaches.
     #[must_use]
     pub fn with_contacts(mut self, nodes: impl IntoIterator<Item = (NodeId, SocketAddr)>) -> Self {
         self.contacts.extend(nodes);
@@ -296,7 +302,7 @@ impl ClusterDir {
         self
     }
 
-    /// The limits of a node that is [started](Self::start): a snapshot at times, so that the log does not keep growing.
+    /// The limits that [`start`](Self::start) uses. They enable snapshots, which bound the log.
     #[must_use]
     pub fn log_limits(&self) -> replicated_log::Limits {
         replicated_log::Limits {
@@ -310,12 +316,14 @@ impl ClusterDir {
     /// reloads renewed certificates, and runs `machine` on its own task, where it cannot delay
     /// heartbeats.
     ///
-    /// A `machine` in memory is empty, at every node and at every start: the log alone fills it. Data that it already had would be
-    /// missing at nodes that join later, without an error, and at this one after a restart. To begin with existing data, found the
-    /// cluster by [`found_with`](crate::recovery::found_with).
+    /// An in-memory `machine` must be empty on every node and at every start, because only the log
+    /// may fill it. Preloaded data would silently be missing on nodes that join later, and on this
+    /// one after a restart. To start from existing data, use
+    /// [`found_with`](crate::recovery::found_with).
     ///
-    /// Set no time limit: a large log takes long to read. When the future is dropped, reading goes on, and another start is refused
-    /// until it is through. That start then reads the log from its beginning.
+    /// Do not wrap this in a timeout, because reading a large log is slow. If the future is
+    /// dropped, reading continues and further starts fail until it has finished. The next start
+    /// then rereads the whole log.
     ///
     /// # Errors
     /// [`StartError`].
@@ -328,7 +336,8 @@ impl ClusterDir {
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
         if !self.addresses.contains_key(&node) && self.joined_at(node).is_none() {
-            // It mostly has no certificate either, and that error would not say what to do.
+            // Check this first, because the error about its missing certificate would not name the
+            // remedy.
             return Err(StartError::Members { node, source: None });
         }
         self.start_with(self.settings(node)?, self.log_limits(), machine)
@@ -450,9 +459,9 @@ mod tests {
     use super::*;
     use std::{sync::Barrier, thread};
 
-    /// Containers that share a volume do the same: each is process 1 of its own.
+    /// Containers that share a volume race in the same way, and all have process ID 1.
     #[test]
-    fn threads_that_make_the_same_folder_at_once_get_one_cluster() {
+    fn threads_that_create_the_same_directory_concurrently_get_one_cluster() {
         let dir = std::env::temp_dir().join(format!("net-quic-at-once-{}", std::process::id()));
         let addresses = ["127.0.0.1:1".parse().unwrap()];
         let barrier = Barrier::new(8);
@@ -470,9 +479,9 @@ mod tests {
         fs::remove_dir_all(&dir).unwrap();
     }
 
-    /// Shells complete the names of folders with a slash.
+    /// Shell completion appends a slash to directory names.
     #[test]
-    fn a_folder_named_with_a_slash_at_its_end_is_made() {
+    fn a_directory_with_a_trailing_slash_is_created() {
         let parent = std::env::temp_dir().join(format!("net-quic-slash-{}", std::process::id()));
         let named = parent.join("cluster/");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
@@ -481,7 +490,7 @@ mod tests {
         let names = || fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap());
         assert_eq!(names().count(), 1, "nothing is left beside it");
 
-        // One that has appeared meanwhile counts.
+        // A directory that has appeared meanwhile is kept.
         let before = fs::read(named.join("ca.pem")).unwrap();
         let created = cluster.create(|_| Ok::<_, ClusterDirError>(()));
         assert!(!created.unwrap());

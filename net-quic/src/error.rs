@@ -1,10 +1,10 @@
-//! Errors, with what to do about each.
+//! Error types. Their messages name a remedy where there is one.
 
 use consensus_core::NodeId;
 use std::{io, net::SocketAddr, path::PathBuf};
 
-/// Why an endpoint, an identity or a certificate authority could not be made. Nothing has been
-/// sent; an operator has to change something.
+/// Why an endpoint, an identity or a certificate authority could not be created. Nothing has been
+/// sent, and an operator has to fix the cause.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NetError {
@@ -14,74 +14,75 @@ pub enum NetError {
         port = .0.port()
     )]
     AddressInUse(SocketAddr),
-    /// The operating system refused the socket.
+    /// The socket cannot be bound.
     #[error("cannot bind {address}: {source}")]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// What the operating system says.
+        /// The operating system's error.
         source: io::Error,
     },
     /// A file of the identity cannot be read or written.
     #[error("cannot {what} {}: {source}", file.display())]
     File {
-        /// Read or write.
+        /// The operation, such as "read" or "write".
         what: &'static str,
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
-        /// What the operating system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A file holds no PEM section of the kind that is needed.
-    #[error("{} holds no readable {what}: issue it anew with the cluster's certificate authority", file.display())]
+    /// A file has no PEM block of the required kind.
+    #[error("{} holds no readable {what}: reissue it with the cluster's certificate authority", file.display())]
     Pem {
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
         /// Certificate or private key.
         what: &'static str,
     },
-    /// A part of a PEM file belongs to no whole block. Nothing of the file is used: what was left out would
-    /// be missed later, and the cause would be hard to find.
+    /// A PEM file has content outside a complete block. The whole file is rejected, because
+    /// silently skipping a part would cause failures that are hard to trace.
     #[error("{}, line {line}: {problem}", file.display())]
     PemBlock {
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong there, and what would be right.
+        /// The cause and the remedy.
         problem: String,
     },
-    /// The certificate is not valid at the moment.
+    /// The certificate has expired or is not valid yet.
     #[error(
         "the certificate in {} is valid from {from} to {until}, and this machine's clock says {now}: {}",
         file.display(),
         if now >= until { "issue another" } else { "set the clock, or issue another" }
     )]
     NotValidNow {
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
-        /// When it begins, such as `2026-12-31 18:10 UTC`.
+        /// The start of its validity, such as `2026-12-31 18:10 UTC`.
         from: String,
-        /// When it ends.
+        /// The end of its validity.
         until: String,
-        /// The time by this machine's clock.
+        /// The time on this machine's clock.
         now: String,
     },
-    /// This machine's clock is behind: a certificate that it issues would end too early, or have ended already.
+    /// This machine's clock is behind, so a certificate issued now would expire too early or
+    /// already be expired.
     #[error(
-        "this machine's clock says {now}, and {} is from {since}: set the clock. If it is right, it was ahead \
-         then: issue another certificate, with another key",
+        "this machine's clock says {now}, but {} is dated {since}: set the clock. If it is \
+         correct, it was ahead at that time: issue another certificate with a new key",
         file.display()
     )]
     ClockBehind {
-        /// What was made later than today.
+        /// The file that is dated in the future.
         file: PathBuf,
-        /// The day on which it was made.
+        /// Its date.
         since: String,
-        /// Today.
+        /// Today's date on this machine's clock.
         now: String,
     },
-    /// No trusted authority has signed the certificate: no node of the cluster would accept it.
+    /// The certificate is not signed by a trusted CA, so no node would accept it.
     #[error(
         "no authority in {} has signed the certificate in {}: one of the two files is another cluster's",
         trust.display(),
@@ -90,7 +91,7 @@ pub enum NetError {
     Unsigned {
         /// The certificate's file.
         file: PathBuf,
-        /// The file of the authorities.
+        /// The file of the trusted CAs.
         trust: PathBuf,
     },
     /// Peers would reject the certificate, for example because it lacks a name or is revoked.
@@ -117,9 +118,10 @@ pub enum NetError {
     /// No peer responded when this node presented its new certificate.
     #[error("no peer has confirmed that it accepts the new certificate; retry later")]
     Unconfirmed,
-    /// The key is not the certificate's.
+    /// The private key does not match the certificate.
     #[error(
-        "the private key in {} is not that of the certificate in {}: put the two files back that belong together",
+        "the private key in {} is not that of the certificate in {}: restore a matching pair of \
+         files",
         key.display(),
         file.display()
     )]
@@ -129,33 +131,34 @@ pub enum NetError {
         /// The key's file.
         key: PathBuf,
     },
-    /// Others can read the private key.
+    /// Other users can read the private key.
     #[error(
-        "private key {} has mode {mode:o} and can be read by others: chmod 600 it, or move it to a file system that keeps access \
-         rights, and issue another if it may have leaked. Mount a Kubernetes Secret with `defaultMode: 0440`",
+        "private key {} has mode {mode:o} and can be read by others: chmod 600 it, or move it to \
+         a file system that supports permissions, and issue another if it may have leaked. Mount \
+         a Kubernetes Secret with `defaultMode: 0440`",
         file.display()
     )]
     KeyExposed {
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
         /// Its permission bits.
         mode: u32,
     },
-    /// The certificate does not name what this cluster's certificates name.
-    #[error("certificate is not one of this kind of cluster: {0}")]
+    /// The certificate has no valid `consensus://` name.
+    #[error("the certificate names no cluster identity: {0}")]
     NotOurs(#[from] NameError),
     /// The certificate names another identity.
     #[error("the certificate names {found}, but {expected} was configured")]
     WrongIdentity {
-        /// What the certificate says.
+        /// The identity in the certificate.
         found: String,
-        /// What the configuration says.
+        /// The configured identity.
         expected: String,
     },
-    /// The certificate authority could not make a certificate.
-    #[error("cannot make a certificate: {0}")]
+    /// The certificate authority could not issue a certificate.
+    #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
-    /// The TLS library refuses this identity.
+    /// The TLS library rejects this identity.
     #[error("cannot use this identity for TLS: {0}")]
     Tls(String),
 }
@@ -164,18 +167,18 @@ pub enum NetError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// Not X.509, or cut short.
+    /// The certificate is truncated or not X.509.
     #[error("it cannot be parsed")]
     Unparsable,
-    /// No subject-alternative name of our scheme, or more than one.
+    /// The certificate does not have exactly one `consensus://` subject alternative name.
     #[error("it carries {0} names of the form consensus://cluster/role, and must carry one")]
     NotOneName(usize),
-    /// The certificate in this file names no identity: another authority has issued it.
+    /// The certificate in this file names no identity, so a foreign CA has issued it.
     #[error("{}: {source}: issue it with this cluster's authority", file.display())]
     InFile {
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the certificate.
         source: Box<Self>,
     },
     /// The name does not follow the scheme.
@@ -183,57 +186,58 @@ pub enum NameError {
     Malformed(String),
 }
 
-/// Why a call brought no answer. Whether the operation may have been carried out is
-/// [`is_unknown`](Self::is_unknown).
+/// Why a request got no response. [`is_unknown`](Self::is_unknown) tells whether it may have been
+/// executed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// No answer within the time given.
-    #[error("no answer in time; it may have been carried out")]
+    /// No response arrived in time.
+    #[error("no response in time; the request may have been executed")]
     Timeout,
-    /// The connection was lost after the call had been sent.
-    #[error("connection to node {0} lost; it may have been carried out")]
+    /// The connection was lost after the request had been sent.
+    #[error("connection to node {0} lost; the request may have been executed")]
     Disconnected(NodeId),
     /// The node could not be reached; nothing was sent.
     #[error("node {node} cannot be reached: {reason}")]
     Unreachable {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// What the transport says.
+        /// The transport's error.
         reason: String,
     },
     /// No address is known for the node.
     #[error("no address is known for node {0}")]
     UnknownNode(NodeId),
-    /// The call exceeds the node's frame limit; nothing was sent.
+    /// The request exceeds the node's frame limit; nothing was sent.
     #[error("a call of {size} bytes exceeds the node's limit of {limit}")]
     TooLarge {
-        /// Bytes of the frame.
+        /// The frame's size in bytes.
         size: usize,
-        /// Bytes allowed.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// Carried out, and the result is longer than any client takes. The same call would end in the same way:
-    /// ask for less at a time.
+    /// The request was executed, but its result exceeds the response size limit. A retry would fail
+    /// in the same way, so ask for less at a time.
     #[error(
-        "it was carried out, and its result of {size} bytes exceeds the {limit} that are sent: ask for less at a time"
+        "the request was executed, but its result of {size} bytes exceeds the limit of {limit}: \
+         ask for less at a time"
     )]
     AnswerTooLong {
-        /// Bytes of the response.
+        /// The response's size in bytes.
         size: u64,
-        /// Bytes allowed.
+        /// The limit in bytes.
         limit: u64,
     },
-    /// The node that was asked no longer leads, or is silent, and another one does.
-    #[error("node {from} no longer leads, node {to} does; it may have been carried out")]
+    /// Another node has become the leader while the request was in flight.
+    #[error("node {from} no longer leads, node {to} does; the request may have been executed")]
     LeaderChanged {
-        /// The node that was asked.
+        /// The node to which the request was sent.
         from: NodeId,
-        /// The node that leads now.
+        /// The new leader.
         to: NodeId,
     },
-    /// The node understood and refused, for this connection's role or for its wording.
-    #[error("the node refused: {0}")]
+    /// The node rejected the request because of the client's role or the request's content.
+    #[error("the node rejected the request: {0}")]
     Denied(String),
     /// The client has been closed.
     #[error("the client is closed")]
@@ -241,8 +245,8 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the operation may have been carried out, or may still be. When false, it certainly
-    /// was not and a retry is safe.
+    /// Whether the request may have been executed, or may still be. If false, it was not, and a
+    /// retry is safe.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {
         matches!(
@@ -255,18 +259,17 @@ impl CallError {
     }
 }
 
-/// Why a command for an emulated link is refused. Nothing has changed.
+/// Why a command for an emulated link was rejected. Nothing has changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("cannot read link command `{command}`: {reason}")]
 pub struct LinkError {
-    /// What was given.
+    /// The command.
     pub command: String,
-    /// What is wrong with it, and what would be right.
+    /// The cause and the remedy.
     pub reason: String,
 }
 
-/// An error and what caused it, as one line for a person. Causes that the error's own message contains are not
-/// repeated.
+/// Formats an error and its causes as one line. Omits causes that the message already contains.
 ///
 /// ```
 /// let error = "many".parse::<u16>().unwrap_err();

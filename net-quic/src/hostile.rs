@@ -1,5 +1,5 @@
-//! A malicious client for tests: the QUIC library alone, and the wire as bytes. For tests of
-//! authentication, and for the faults `badcert`, `garbage` and `slowloris` of real clusters. Feature `hostile`.
+//! A misbehaving client that writes raw bytes over quinn. Authentication tests use it, as do the
+//! faults `badcert`, `garbage` and `slowloris` of real clusters. Requires the feature `hostile`.
 
 use crate::Identity;
 use consensus_core::{ClusterId, NodeId};
@@ -15,23 +15,23 @@ pub const PEER: &[u8] = crate::pki::tls::PEER;
 /// The ALPN protocol of clients.
 pub const CLIENT: &[u8] = crate::pki::tls::CLIENT;
 
-/// Why an attack has failed.
+/// Why an operation of the client failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostileError {
-    /// The other side refused, or could not be reached.
+    /// The node rejected the connection, or was unreachable.
     #[error("the connection ended: {0}")]
     Ended(#[from] quinn::ConnectionError),
-    /// It no longer reads this stream.
+    /// The node no longer reads this stream.
     #[error("nothing can be written: {0}")]
     Write(#[from] quinn::WriteError),
-    /// It sends no more on this stream.
+    /// The node has closed this stream.
     #[error("nothing can be read: {0}")]
     Read(#[from] quinn::ReadExactError),
-    /// It answered with something else than a hello.
+    /// The node's reply was not a hello.
     #[error("no hello came back")]
     NoHello,
-    /// The system gave no socket, or the library refuses the certificate.
+    /// No socket could be opened, or the TLS library rejects the certificate.
     #[error("cannot dial: {0}")]
     Local(String),
 }
@@ -56,22 +56,22 @@ impl fmt::Debug for Raw {
     }
 }
 
-/// The fields of a first frame, each of which can be forged.
+/// The fields of a hello, each of which can be forged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The bytes by which a hello is recognised.
+    /// The magic number.
     pub magic: [u8; 8],
-    /// The cluster's number.
+    /// The cluster ID.
     pub cluster: u128,
-    /// The node that it claims to be; zero for a client.
+    /// The claimed node ID. Zero for a client.
     pub node: u16,
-    /// Its disk.
+    /// The disk ID.
     pub disk: u128,
-    /// Its incarnation.
+    /// The boot number.
     pub boot: u32,
     /// The oldest and the newest wire version.
     pub versions: (u8, u8),
-    /// The longest frame that it takes.
+    /// The largest frame that the sender accepts.
     pub frame_bytes_max: u32,
 }
 
@@ -90,7 +90,7 @@ impl Hello {
         }
     }
 
-    /// As it stands on the wire, its length in front.
+    /// Encodes the hello as a length-prefixed frame.
     #[must_use]
     pub fn frame(&self) -> Vec<u8> {
         let mut bytes = self.magic.to_vec();
@@ -104,17 +104,17 @@ impl Hello {
     }
 }
 
-/// A payload with its length in front.
+/// Prefixes a payload with its length.
 #[must_use]
 pub fn frame(payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_le_bytes()[..], payload].concat()
 }
 
-/// How to dial: as `identity`, or with no certificate at all, offering `alpn`. With a store for
-/// sessions, resumption and early data are tried.
+/// Builds a client configuration that offers `alpn` and optionally presents the certificate of
+/// `identity`. With a session `store`, it attempts resumption and early data.
 ///
 /// # Errors
-/// When the library refuses the certificates.
+/// If the TLS library rejects the certificates.
 pub fn config(
     identity: &Identity,
     shows_certificate: bool,
@@ -147,18 +147,18 @@ pub fn config(
     Ok(quinn::ClientConfig::new(Arc::new(config)))
 }
 
-/// A socket of its own to dial from.
+/// Opens a new socket to dial from.
 ///
 /// # Errors
-/// When the system has none.
+/// If no socket can be opened.
 pub fn socket() -> Result<Endpoint, HostileError> {
     socket_at(1)
 }
 
-/// As [`socket`], at the address 127.0.0.`host`: as if from another machine.
+/// Like [`socket`], bound to 127.0.0.`host` to simulate another machine.
 ///
 /// # Errors
-/// When the system has none.
+/// If no socket can be opened.
 pub fn socket_at(host: u8) -> Result<Endpoint, HostileError> {
     Ok(Endpoint::client(([127, 0, 0, host], 0).into())?)
 }
@@ -166,7 +166,7 @@ pub fn socket_at(host: u8) -> Result<Endpoint, HostileError> {
 /// Dials node `node` of `cluster` at `address`.
 ///
 /// # Errors
-/// When it refuses the handshake, or does not answer.
+/// If the node rejects the handshake or does not respond.
 pub async fn dial(
     endpoint: Endpoint,
     address: SocketAddr,
@@ -185,20 +185,20 @@ pub async fn dial(
 }
 
 impl Raw {
-    /// Writes `first` on the stream of the hellos.
+    /// Opens the hello stream and writes `first` to it.
     ///
     /// # Errors
-    /// When the connection is closed.
+    /// If the connection is closed.
     pub async fn begin(&self, first: &[u8]) -> Result<(SendStream, RecvStream), HostileError> {
         let (mut send, recv) = self.connection.open_bi().await?;
         send.write_all(first).await?;
         Ok((send, recv))
     }
 
-    /// Sends a hello and waits for that of the node.
+    /// Sends a hello and waits for the node's.
     ///
     /// # Errors
-    /// When none comes.
+    /// If no hello arrives.
     pub async fn settle(&self, hello: &Hello) -> Result<(SendStream, RecvStream), HostileError> {
         let (send, mut recv) = self.begin(&hello.frame()).await?;
         let mut reply = vec![0; hello.frame().len()];
@@ -209,10 +209,10 @@ impl Raw {
         Ok((send, recv))
     }
 
-    /// A stream of the control class on which `bytes` follow.
+    /// Opens a stream of the control class and writes `bytes` to it.
     ///
     /// # Errors
-    /// When the connection is closed.
+    /// If the connection is closed.
     pub async fn control(&self, bytes: &[u8]) -> Result<SendStream, HostileError> {
         let mut stream = self.connection.open_uni().await?;
         stream.write_all(&[1]).await?;

@@ -1,4 +1,5 @@
-//! Files and folders that are written under another name, and get their own when they are complete.
+//! Helpers for writing files and directories under a temporary name, and renaming them when
+//! complete.
 
 use std::{
     fs::{self, File},
@@ -6,35 +7,35 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A name beside `path`: its own, followed by `ending`. A slash at the end of `path` does not count, or the name would be
-/// one inside.
+/// The sibling of `path` whose name has the suffix `ending`. A trailing slash is ignored, or the
+/// result would be inside `path`.
 pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.components().collect::<PathBuf>().into_os_string();
     name.push(ending);
     name.into()
 }
 
-/// A name beside `path` for what is not complete yet. No other thread or process has the same one; containers that share
-/// a folder may share their numbers too.
+/// A unique temporary name beside `path`. It is random, because containers that share a directory
+/// may have the same process ID.
 pub(crate) fn unfinished(path: &Path) -> PathBuf {
     let suffix: u64 = rand::RngExt::random(&mut crate::random::generator());
     beside(path, &format!(".new-{suffix:016x}"))
 }
 
-/// Renames `from`, which lies beside `to`. The new name is durable when this returns.
+/// Durably renames `from` to its sibling `to`.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_name(to)
 }
 
-/// Makes the name of `path` durable.
+/// Makes the directory entry of `path` durable by syncing its parent.
 pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Whether this error of [`sync_name`] says that the file system can do that for no name, as CIFS and the shared folders
-/// of virtual machines.
+/// Whether an error of [`sync_name`] means that the file system cannot sync directories at all,
+/// like CIFS and the shared directories of virtual machines.
 pub(crate) fn is_never_durable(error: &io::Error) -> bool {
     matches!(
         error.kind(),

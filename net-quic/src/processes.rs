@@ -1,9 +1,9 @@
-//! Test support that runs nodes as a user does: each a process of an example, `kill -9`, clients that print.
-//! Feature `processes`.
+//! Test support that runs an example's nodes and clients as real processes, which can be killed
+//! with `kill -9`. Requires the feature `processes`.
 //!
-//! The examples have one shape: `EXAMPLE DIR ADDRESS,… run NODE` is a node in the foreground, and any
-//! other words after the addresses are a client's. Whatever goes wrong here is the test's failure: it
-//! panics.
+//! All examples share one command line: `EXAMPLE DIR ADDRESS,… run NODE` runs a node in the
+//! foreground, and any other arguments after the addresses run a client. Errors panic, which fails
+//! the test.
 
 use consensus_core::{NodeId, sorted::SortedMap};
 use serde_json::Value;
@@ -20,22 +20,23 @@ use std::{
     },
 };
 
-/// Ports that no system gives to a socket which asks for any: Linux begins with 32,768.
-const STEADY: Range<u32> = 10_000..32_000;
+/// Ports below the ephemeral range, which starts at 32,768 on Linux.
+const NON_EPHEMERAL_PORTS: Range<u32> = 10_000..32_000;
 
-/// Ports of this machine that were free a moment ago. They stay free while a node is down, unless a program asks for
-/// them by number.
+/// Returns loopback addresses whose ports were just free. They are not ephemeral ports, so they
+/// stay free while a node is down unless a program binds them explicitly.
 ///
 /// # Panics
-/// When none is free.
+/// If too few ports are free.
 #[must_use]
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     static ASKED: AtomicU32 = AtomicU32::new(0);
-    // Tests that run at the same time in other processes begin elsewhere.
+    // Concurrent test processes start at different ports.
     let first = std::process::id().wrapping_mul(499);
-    let any = STEADY.filter_map(|_| {
+    let any = NON_EPHEMERAL_PORTS.filter_map(|_| {
         let number = first.wrapping_add(ASKED.fetch_add(1, Relaxed));
-        let port = STEADY.start + number % (STEADY.end - STEADY.start);
+        let port = NON_EPHEMERAL_PORTS.start
+            + number % (NON_EPHEMERAL_PORTS.end - NON_EPHEMERAL_PORTS.start);
         let port = u16::try_from(port).expect("a port");
         // Some tests use the port for TCP.
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
@@ -48,20 +49,20 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     addresses
 }
 
-/// An example of `package`: see [`build_example`].
+/// Returns the path of an example of `package`: see [`build_example`].
 ///
 /// # Panics
-/// When it cannot be built, or cargo does not run this test.
+/// If it cannot be built, or the test is not run by cargo.
 #[must_use]
 pub fn example(package: &str, name: &str) -> PathBuf {
     build_example(package, &[], name)
 }
 
-/// An example of `package` with `features`: as `cargo test` has built it, which builds all examples, if that is
-/// current; else built now.
+/// Returns the path of an example of `package`. Uses the binary that `cargo test` has built if it
+/// is up to date, and otherwise builds it with `features`.
 ///
 /// # Panics
-/// When it cannot be built, or cargo does not run this test.
+/// If it cannot be built, or the test is not run by cargo.
 #[must_use]
 pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the test itself");
@@ -73,11 +74,11 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     build.args(["build", "--quiet", "--offline", "--package", package]);
     build.args(["--features", &features.join(","), "--example", name]);
     build.arg("--message-format=json-render-diagnostics");
-    if test.iter().any(|folder| folder == "release") {
+    if test.iter().any(|directory| directory == "release") {
         build.arg("--release");
     }
-    // Cargo describes a test's package in its environment. The build script of `ring` would run again
-    // because of that, and everything above it be built again: now, and by the next build without them.
+    // Cargo sets these variables for the test. Passing them on would rerun the build script of
+    // `ring` and rebuild its dependents, both now and in the next build without them.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -91,7 +92,7 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     told.expect("cargo says where it has put an example")
 }
 
-/// Where an example is, in what cargo prints with `--message-format=json`.
+/// Finds an example's path in the output of `cargo build --message-format=json`.
 fn executable(printed: &str, name: &str) -> Option<PathBuf> {
     printed.lines().find_map(|line| {
         let message: Value = serde_json::from_str(line).ok()?;
@@ -101,11 +102,11 @@ fn executable(printed: &str, name: &str) -> Option<PathBuf> {
     })
 }
 
-/// Whether a program is there and none of its sources is younger. Cargo itself cannot be asked: asked to build
-/// one package it chooses other features for what is below, and builds all of it anew.
+/// Whether a program exists and is no older than its sources. Cargo cannot be asked: building one
+/// package resolves other features for its dependencies, and rebuilds them all.
 fn is_current(program: &Path) -> bool {
     let changed = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
-    // Cargo's list of sources, `PROGRAM: SOURCE SOURCE…`, with `\ ` for a space in a name.
+    // Cargo's dep-info file has the form `PROGRAM: SOURCE SOURCE…`, with spaces escaped as `\ `.
     let Ok(list) = fs::read_to_string(program.with_extension("d")) else {
         return false;
     };
@@ -121,15 +122,16 @@ fn is_current(program: &Path) -> bool {
         })
 }
 
-/// Where cargo puts an example, seen from a test: in `PROFILE/deps/`, or since Rust 1.100 in
-/// `PROFILE/build/PACKAGE/HASH/out/`. With a `build-dir` of its own the test does not tell.
+/// Derives an example's path from that of the test, which is in `PROFILE/deps/`, or since Rust
+/// 1.100 in `PROFILE/build/PACKAGE/HASH/out/`. This does not work with a separate `build-dir`.
 fn built(test: &Path, name: &str) -> Option<PathBuf> {
-    let mut folders = test.ancestors().skip(1);
-    let tests = folders.find(|folder| folder.ends_with("deps") || folder.ends_with("build"))?;
+    let mut directories = test.ancestors().skip(1);
+    let tests = directories
+        .find(|directory| directory.ends_with("deps") || directory.ends_with("build"))?;
     Some(tests.parent()?.join("examples").join(name))
 }
 
-/// Processes of one example in a folder of their own. All are gone when this is dropped.
+/// The processes of one example, with their own directory. Dropping this kills them and removes it.
 #[derive(Debug)]
 pub struct Processes {
     example: PathBuf,
@@ -139,8 +141,8 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Of a cluster of `nodes`, none of which runs yet, in `dir`, which is emptied first and goes in
-    /// the end.
+    /// Prepares a cluster of `nodes` nodes in `dir`, without starting any. `dir` is removed now and
+    /// on drop.
     #[must_use]
     pub fn new(example: PathBuf, dir: PathBuf, nodes: u16) -> Self {
         let _ = fs::remove_dir_all(&dir);
@@ -154,11 +156,11 @@ impl Processes {
         }
     }
 
-    /// The same, in the system's folder for temporary files, and all nodes run. `test` sets it apart
-    /// from other tests' clusters.
+    /// Creates a cluster in the temporary directory, and starts all nodes. `test` makes the
+    /// directory's name unique.
     ///
     /// # Panics
-    /// When a process cannot be started.
+    /// If a process cannot be started.
     #[must_use]
     pub fn start(example: PathBuf, test: &str, nodes: u16) -> Self {
         let name = example.file_name().unwrap_or_default().to_string_lossy();
@@ -168,12 +170,12 @@ impl Processes {
         processes
     }
 
-    /// A thread that panics with it has failed the test already.
+    /// Ignores poisoning, because a panic has already failed the test.
     fn running(&self) -> MutexGuard<'_, SortedMap<NodeId, Child>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The example with these words.
+    /// The example's command line, followed by the arguments `words`.
     #[must_use]
     pub fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(&self.example);
@@ -184,36 +186,37 @@ impl Processes {
     /// Starts a node.
     ///
     /// # Panics
-    /// When that fails, or it runs.
+    /// If that fails, or the node is already running.
     pub fn run(&self, node: NodeId) {
         let command = self.command(&["run", &node.to_string()]);
         self.run_as(node, command);
     }
 
-    /// Starts a node by a [`command`](Self::command) of one's own.
+    /// Starts a node with a custom [`command`](Self::command).
     ///
     /// # Panics
-    /// When that fails, or it runs.
+    /// If that fails, or the node is already running.
     pub fn run_as(&self, node: NodeId, mut command: Command) {
         let child = command.spawn().expect("the example can be run");
         let before = self.running().insert(node, child);
         assert!(before.is_none(), "node {node} runs twice");
     }
 
-    /// Whether a node does not run, for whatever reason.
+    /// Whether a node is not running, for any reason.
     ///
     /// # Panics
-    /// When the system does not say.
+    /// If the process status cannot be read.
     pub fn has_ended(&self, node: NodeId) -> bool {
         let mut running = self.running();
         let child = running.get_mut(&node);
         child.is_none_or(|child| child.try_wait().expect("it is ours").is_some())
     }
 
-    /// SIGKILL: no shutdown, no sync. Does nothing to a node that is dead.
+    /// Kills a node with SIGKILL, so it neither shuts down nor syncs. Does nothing if it is not
+    /// running.
     ///
     /// # Panics
-    /// When the system refuses.
+    /// If the signal cannot be sent.
     pub fn kill(&self, node: NodeId) {
         let child = self.running().remove(&node);
         if let Some(child) = child {
@@ -221,13 +224,13 @@ impl Processes {
         }
     }
 
-    /// What a client prints.
+    /// Runs a client, and returns its standard output.
     ///
     /// # Errors
     /// The client's error message.
     ///
     /// # Panics
-    /// When it cannot be started, or prints no text.
+    /// If it cannot be started, or its output is not UTF-8.
     pub fn ask(&self, words: &[&str]) -> Result<String, String> {
         let output = self.command(words).output().expect("it runs");
         let text = |bytes| String::from_utf8(bytes).expect("clients print text");
@@ -238,10 +241,10 @@ impl Processes {
         }
     }
 
-    /// A client that goes on printing.
+    /// Starts a long-running client whose output is read line by line.
     ///
     /// # Panics
-    /// When it cannot be started.
+    /// If it cannot be started.
     #[must_use]
     pub fn listen(&self, words: &[&str]) -> Listening {
         let mut command = self.command(words);
@@ -269,7 +272,7 @@ fn end(mut child: Child) {
     child.wait().expect("it is ours");
 }
 
-/// A client that goes on printing. Killed when this is dropped.
+/// A long-running client process, which is killed on drop.
 #[derive(Debug)]
 pub struct Listening {
     child: Option<Child>,
@@ -278,39 +281,39 @@ pub struct Listening {
 }
 
 impl Listening {
-    /// Waits for the next line; none when there will be no more.
+    /// Waits for the next line. Returns `None` at the end of the output.
     ///
     /// # Panics
-    /// When it is no text.
+    /// If the line is not UTF-8.
     pub fn next_line(&mut self) -> Option<String> {
         self.lines
             .next()
             .map(|line| line.expect("clients print text"))
     }
 
-    /// Its process.
+    /// The process ID.
     ///
     /// # Panics
-    /// When it was [killed](Self::kill).
+    /// If the client was [killed](Self::kill).
     #[must_use]
     pub fn process(&self) -> u32 {
         self.child.as_ref().expect("it runs").id()
     }
 
-    /// SIGKILL.
+    /// Kills the client with SIGKILL.
     ///
     /// # Panics
-    /// When the system refuses.
+    /// If the signal cannot be sent.
     pub fn kill(&mut self) {
         if let Some(child) = self.child.take() {
             end(child);
         }
     }
 
-    /// Ends its input, and waits for its end. Whether it ended well.
+    /// Closes the client's standard input and waits for it to exit. Returns whether it succeeded.
     ///
     /// # Panics
-    /// When it was [killed](Self::kill).
+    /// If the client was [killed](Self::kill).
     pub fn finish(mut self) -> bool {
         drop(self.input.take());
         let mut child = self.child.take().expect("it runs");

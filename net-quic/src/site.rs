@@ -3,7 +3,7 @@
 
 use crate::cluster_dir;
 
-/// What [`ClusterDir`](cluster_dir::ClusterDir) was called.
+/// The former name of [`ClusterDir`](cluster_dir::ClusterDir).
 #[deprecated(note = "renamed to ClusterDir")]
 pub type Site = cluster_dir::ClusterDir;
 

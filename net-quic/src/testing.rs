@@ -1,4 +1,4 @@
-//! A whole cluster in the process of a test. Feature `processes`.
+//! Runs a whole cluster inside a test process. Requires the feature `processes`.
 
 use crate::{
     ClusterDir,
@@ -20,26 +20,27 @@ use tokio::{
     time::sleep,
 };
 
-/// Two are set aside at each node. The usual ones would fill the disk of a machine that runs many tests at once.
+/// Each node preallocates two segments. At the default size, many concurrent tests would fill the
+/// disk.
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Small, so that short tests take snapshots and restart from them.
 const SNAPSHOT_BYTES: usize = 16 << 10;
-/// The same on every machine: with one, an application that holds up a thread of tokio would go unnoticed; one for each core
-/// would be too many where many tests run at once.
+/// Worker threads per node, the same on every machine. With one, an application that blocks a tokio
+/// thread would go unnoticed; one per core would be too many for concurrent tests.
 const THREADS: usize = 2;
-/// An election takes less on the busiest machine.
+/// Longer than an election on the busiest machine.
 const LEADS_WITHIN: Duration = Duration::from_secs(60);
-/// How long an application that hangs may keep the test from its end.
+/// How long a hung application may delay the end of the test.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a node starts with.
+/// Creates the state machine for a start of a node.
 type NewState<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 
-/// Real nodes for the test of a service: with sockets, certificates and disks, in a folder of their own that is removed
-/// when this is dropped. Tests may run side by side.
+/// A cluster of real nodes for testing a service, with sockets, certificates and disks. Its
+/// temporary directory is removed on drop. Tests can run concurrently.
 ///
-/// A node that ends by itself, because the application panics for example, makes the test fail at the latest when this is
-/// dropped. A test that expects it calls [`ended`](Self::ended).
+/// If a node stops by itself, for example because the application panics, the test fails at the
+/// latest when the cluster is dropped. A test that expects this calls [`ended`](Self::ended).
 ///
 /// ```
 /// use net_quic::testing::TestCluster;
@@ -79,14 +80,15 @@ type NewState<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 /// # }
 /// ```
 ///
-/// The nodes have a tokio runtime of their own, so that a test without threads holds up none of them. Clients run in that of the
-/// test, as they do in a program. A snapshot is taken after every 16 KiB of commands.
+/// The nodes have their own tokio runtime, so a single-threaded test cannot stall them. Clients run
+/// in the test's runtime, as they would in a program. A snapshot is taken after every 16 KiB of
+/// commands.
 pub struct TestCluster<A: LogProtocol, S> {
     dir: ClusterDir,
     path: PathBuf,
     state: Box<NewState<S>>,
     nodes: BTreeMap<NodeId, ReplicaNode<A>>,
-    /// Some until this is dropped.
+    /// `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 
@@ -100,22 +102,24 @@ impl<A: LogProtocol, S> fmt::Debug for TestCluster<A, S> {
 }
 
 impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluster<A, S> {
-    /// Starts nodes 1 to `nodes`, each around a new `state`. They elect a leader meanwhile, and a client waits for it.
+    /// Starts nodes 1 to `nodes`, each with a new `state`. Does not wait for the election; a client
+    /// does.
     ///
-    /// `state` is called at each start of a node. A state on disk is opened there, at a place of the node's own such as
-    /// `dir.data(node).with_extension("sqlite")`.
+    /// `state` is called at each start of a node. Open an on-disk state there, at a per-node path
+    /// such as `dir.data(node).with_extension("sqlite")`.
     ///
     /// # Panics
-    /// When a node does not start.
+    /// If a node does not start.
     pub async fn start(
         nodes: u16,
         state: impl Fn(&ClusterDir, NodeId) -> S + Send + Sync + 'static,
     ) -> Self {
-        // Containers that share this folder often have equal process numbers.
+        // Use a random name, because containers that share this directory often have equal process
+        // IDs.
         let name = format!("test-cluster-{:016x}", rand::random::<u64>());
         let path = std::env::temp_dir().join(name);
         let dir = ClusterDir::open_or_create(&path, &free_addresses(nodes.into()))
-            .expect("the folder for temporary files can be written");
+            .expect("the temporary directory is writable");
         let runtime = Builder::new_multi_thread()
             .worker_threads(THREADS * usize::from(nodes))
             .enable_all()
@@ -133,10 +137,11 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         cluster
     }
 
-    /// Starts a node that was [stopped](Self::stop) or has [ended](Self::ended), with its disk, around a new state.
+    /// Restarts a node that was [stopped](Self::stop) or has [ended](Self::ended), with its data
+    /// directory and a new state machine.
     ///
     /// # Panics
-    /// When it was neither, or does not start.
+    /// If the node is still running, or does not start.
     pub async fn run(&mut self, node: NodeId) {
         assert!(
             !self.nodes.contains_key(&node),
@@ -159,11 +164,12 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         self.nodes.insert(node, started);
     }
 
-    /// Shuts a node down, as for an upgrade: a leader transfers leadership first. Its disk stays. For a crash, run the nodes
-    /// as processes: [`Processes::kill`](crate::processes::Processes::kill).
+    /// Shuts a node down gracefully and keeps its data. A leader transfers leadership first. To
+    /// test a crash, run the nodes as processes and use
+    /// [`Processes::kill`](crate::processes::Processes::kill).
     ///
     /// # Panics
-    /// When it does not run, or something has broken.
+    /// If the node is not running, or has failed.
     pub async fn stop(&mut self, node: NodeId) {
         let running = self.take(node);
         let stopped = self.runtime().spawn(running.shutdown()).await;
@@ -171,17 +177,17 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         stopped.unwrap_or_else(|why| panic!("node {node}: {}", crate::explain(&why)));
     }
 
-    /// Waits until a node ends by itself, for a test that expects it. Its disk stays.
+    /// Waits until a node stops by itself, for a test that expects this. Its data is kept.
     ///
     /// # Errors
-    /// What broke.
+    /// The failure that stopped the node.
     ///
     /// # Panics
-    /// When it was not started.
+    /// If the node was not started.
     pub async fn ended(&mut self, node: NodeId) -> Result<(), NodeError> {
         let running = self.nodes.get_mut(&node);
         let running = running.unwrap_or_else(|| panic!("node {node} does not run"));
-        // The caller may give up waiting.
+        // Remove the node only afterwards, because the caller may cancel this future.
         let ended = running.wait().await;
         drop(self.take(node));
         ended
@@ -193,35 +199,37 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime.as_ref().expect("it is there until the end")
+        self.runtime
+            .as_ref()
+            .expect("only `drop` takes the runtime")
     }
 
-    /// The cluster's folder, which makes clients and operators.
+    /// The cluster directory, from which clients and operators are created.
     #[must_use]
     pub const fn dir(&self) -> &ClusterDir {
         &self.dir
     }
 
-    /// A node that runs.
+    /// Returns a running node.
     ///
     /// # Panics
-    /// When it does not.
+    /// If the node is not running.
     #[must_use]
     pub fn node(&self, node: NodeId) -> &ReplicaNode<A> {
         let running = self.nodes.get(&node);
         running.unwrap_or_else(|| panic!("node {node} does not run"))
     }
 
-    /// Waits until one of the nodes that run leads.
+    /// Waits until a running node leads, and returns it.
     ///
     /// # Panics
-    /// When none does within a minute.
+    /// If there is no leader within a minute.
     pub async fn leader(&self) -> NodeId {
         let began = Instant::now();
         loop {
             let leaderships = self.nodes.values().map(|node| node.progress().leadership);
             let newest = leaderships.max_by_key(|known| known.epoch);
-            // Others may still name one that was stopped, and has been started again since.
+            // Followers may still name a former leader that has been restarted since.
             let leads = |id: &NodeId| {
                 let node = self.nodes.get(id);
                 node.is_some_and(|node| Some(node.progress().leadership) == newest)
@@ -239,7 +247,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     }
 }
 
-/// Waits until each node has applied what any of them has, or has ended.
+/// Waits until each node has stopped or reached the highest applied index.
 fn catch_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
     let applied = |node: &ReplicaNode<A>| node.progress().applied;
     let all = nodes.values().map(applied).max().unwrap_or_default();
@@ -251,13 +259,13 @@ fn catch_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
     }
 }
 
-/// Whether the application of a node has ended.
+/// Whether a node's application has stopped.
 fn has_ended<A: LogProtocol>(node: &ReplicaNode<A>) -> bool {
     let beyond = node.watch().wait_until_applied(Index(u64::MAX));
     unconstrained(beyond).now_or_never().is_some()
 }
 
-/// Why a node has ended by itself. None while it runs.
+/// The failure that stopped a node. `None` while it runs.
 fn failure<A: LogProtocol>(node: &mut ReplicaNode<A>) -> Option<NodeError> {
     let ends = has_ended(node);
     let began = Instant::now();
@@ -265,7 +273,7 @@ fn failure<A: LogProtocol>(node: &mut ReplicaNode<A>) -> Option<NodeError> {
         if let Some(ended) = unconstrained(node.node.stopped()).now_or_never() {
             return ended.err();
         }
-        // The application ends first, and the node says why once its disk is closed.
+        // The application stops first, and the node reports the reason only after closing its disk.
         if !ends || began.elapsed() > ENDS_WITHIN {
             return None;
         }
@@ -276,7 +284,7 @@ fn failure<A: LogProtocol>(node: &mut ReplicaNode<A>) -> Option<NodeError> {
 impl<A: LogProtocol, S> Drop for TestCluster<A, S> {
     fn drop(&mut self) {
         if !thread::panicking() {
-            // A follower may break at the last command of the test.
+            // A follower may still fail on the test's last command.
             catch_up(&self.nodes);
         }
         let mut failures = Vec::new();
@@ -287,13 +295,14 @@ impl<A: LogProtocol, S> Drop for TestCluster<A, S> {
         }
         self.nodes.clear();
         let runtime = self.runtime.take();
-        // Tokio lets no task wait for the end of a runtime. Until then disks are being closed.
+        // Wait for the disks to close. That needs a thread, because tokio forbids blocking on a
+        // runtime's shutdown inside a task.
         let ending = thread::spawn(|| runtime.map(|runtime| runtime.shutdown_timeout(ENDS_WITHIN)));
         let _ = ending.join();
         let _ = fs::remove_dir_all(&self.path);
         if !failures.is_empty() {
             let failures = failures.join("\n");
-            // A second panic would end the process, and with it all other tests.
+            // A second panic would abort the process, and all other tests with it.
             assert!(thread::panicking(), "{failures}");
             eprintln!("{failures}");
         }

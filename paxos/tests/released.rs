@@ -1,4 +1,4 @@
-//! Programs as they were written against the first release: what compiled then goes on compiling.
+//! Programs written against the first release, which must keep compiling.
 //!
 //! A public struct with public fields only gets no new field, for literals name them all; a public enum without
 //! `#[non_exhaustive]` gets no new variant. A rename leaves the old name behind, and a line here that uses it.

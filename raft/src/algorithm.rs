@@ -23,7 +23,7 @@ use consensus_core::{
 };
 use core::{ops::RangeInclusive, time::Duration};
 
-/// Choices that hold for a whole cluster; the fields of [`Config`] that harnesses vary.
+/// Cluster-wide options: the fields of [`Config`] that test harnesses vary.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// See [`Config::election_timeout`].
@@ -77,7 +77,7 @@ impl Default for Options {
     }
 }
 
-/// The names that [`Options::set`] knows, for its error messages.
+/// The names that [`Options::set`] accepts, for its error messages.
 const OPTIONS: &str = "pre_vote, check_quorum, reads_anywhere, parallel_write, lease_percent, \
     append_bytes_max, inflight_appends_max, keep_bytes";
 
@@ -93,11 +93,11 @@ impl Options {
         }
     }
 
-    /// Sets one option by its name, as the first step of a scenario writes it: `pre_vote=off`,
+    /// Sets one option by name, in the syntax of a scenario's first step: `pre_vote=off`,
     /// `keep_bytes=0`, `lease_percent=50`.
     ///
     /// # Errors
-    /// A message for the user when there is no such option or it takes no such value.
+    /// A message for the user if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let switch = || match value {
             "on" => Ok(true),
@@ -196,7 +196,7 @@ impl Algorithm for Raft {
         }
     }
 
-    /// What is not payload takes as much room as short commands do.
+    /// Reserves half of a message for framing, which can be as large as short commands.
     fn within(options: Options, message_bytes: usize) -> Options {
         Options {
             append_bytes_max: options.append_bytes_max.min(message_bytes / 2),
@@ -211,7 +211,8 @@ impl Algorithm for Raft {
             election_timeout: shortest..=shortest + range,
             heartbeat: shortest / chance(2..=5) as u32,
             pre_vote: chance(0..=3) > 0,
-            // Without it a leader that receives no answers stays leader for ever: that has its own test.
+            // Without it, a leader that receives no responses never steps down. That case has its
+            // own test.
             check_quorum: true,
             lease_percent: (chance(0..=2) == 0).then(|| chance(20..=80) as u8),
             parallel_write: chance(0..=3) > 0,
@@ -283,11 +284,11 @@ impl Algorithm for Raft {
         majority(members.count())
     }
 
-    /// Pre-vote and vote take two round trips, and a new leader has to hear from a quorum before its
-    /// first quorum check: the shortest election timeout is three round trips at least.
+    /// Pre-vote and vote take two round trips, and a new leader must hear from a quorum before its
+    /// first quorum check. The minimum election timeout is therefore at least three round trips.
     ///
-    /// A lease is a share of the unstretched election timeout, by the leader's clock. No follower elects
-    /// another leader before that, however long its own timeout has become.
+    /// A lease is a fraction of the unscaled election timeout, on the leader's clock. Scaling only
+    /// lengthens a follower's timeout, so it never elects another leader before the lease expires.
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
         let shortest = *options.election_timeout.start();
@@ -298,7 +299,8 @@ impl Algorithm for Raft {
         ))
     }
 
-    /// Followers whose links are shorter than the leader's rely on its heartbeats.
+    /// Heartbeats are not scaled, because followers with faster links than the leader's have
+    /// shorter timeouts.
     fn is_stretched(timer: Timer) -> bool {
         timer != Timer::Heartbeat
     }
@@ -381,7 +383,8 @@ impl Algorithm for Raft {
         Some(history)
     }
 
-    /// The entries count as committed: every founding node has them, and none has voted yet.
+    /// The entries count as committed, because every initial member has them and none has voted
+    /// yet.
     fn founded_on(history: &History) -> Option<Vec<Record>> {
         let term = history.epoch.round();
         let mut records = vec![Record::HardState { term, vote: None }];

@@ -46,10 +46,10 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !core::mem::take(&mut leader.moved) {
+        if !core::mem::take(&mut leader.match_advanced) {
             return;
         }
-        let reached = reached(voters, (node, leader.own), &leader.progress);
+        let reached = reached(voters, (node, leader.persisted_index), &leader.progress);
         let own = self.log.epoch(reached).map(|epoch| epoch.round()) == Some(term);
         if reached <= self.commit || !(own || planted!(self.config, CountsOldTerms)) {
             return;
@@ -73,14 +73,16 @@ impl Raft {
     /// periodically, so that a restarted node can apply entries up to it without waiting for a
     /// leader.
     #[inline]
-    pub(crate) fn tell_committed(&mut self, effects: &mut Effects<Self>) {
-        if self.told >= self.commit {
+    pub(crate) fn deliver_committed(&mut self, effects: &mut Effects<Self>) {
+        if self.delivered_index >= self.commit {
             return;
         }
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.told = self.log.deliver(self.told.next(), self.commit, |run| {
-            effects.emit_early(Event::Committed(run), Early::QuorumHolds);
-        });
+        self.delivered_index = self
+            .log
+            .deliver(self.delivered_index.next(), self.commit, |run| {
+                effects.emit_early(Event::Committed(run), Early::QuorumHolds);
+            });
         if self.commit.0 - self.commit_recorded.0 >= 4096 {
             self.commit_recorded = self.commit;
             effects.persist_lazily(Record::Commit { index: self.commit });

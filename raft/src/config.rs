@@ -8,46 +8,48 @@ use core::{ops::RangeInclusive, time::Duration};
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// The members of the group before the log says anything else. The same on every node.
+    /// The initial membership, in effect until the log changes it. The same on every node.
     pub members: Membership,
-    /// How long a follower waits for its leader before it stands for election: a random duration, drawn
-    /// anew each time. Default 150–300 ms [Ongaro14 §9.3]: an order of magnitude above a round trip and
-    /// a disk write, wide enough that two nodes rarely draw alike. **With leases the same on every node**: a
-    /// leader relies on the others to ignore candidates for as long as its own shortest timeout.
+    /// Range of the random time that a follower waits for its leader before it campaigns. Default
+    /// 150–300 ms [Ongaro14 §9.3]: an order of magnitude above a round trip plus a disk write, and
+    /// wide enough that two nodes rarely campaign together. **With leases, must be the same on
+    /// every node**: a leader relies on the others to ignore candidates for its own minimum
+    /// timeout.
     pub election_timeout: RangeInclusive<Duration>,
-    /// How often a leader sends heartbeats, busy or idle. Default 50 ms: three fit into the shortest
-    /// election timeout. The defaults of both grow on a host while hundreds of its groups are awake.
+    /// A leader's heartbeat interval, whether busy or idle. Default 50 ms, a third of the minimum
+    /// election timeout. A host scales up both defaults while hundreds of its groups are awake.
     pub heartbeat: Duration,
-    /// Ask before standing for election, so that an isolated node does not disturb the others when it
-    /// returns [Ongaro14 §9.6]. Default on.
+    /// Whether to collect pre-votes before campaigning, so that a partitioned node does not disrupt
+    /// the group when it returns [Ongaro14 §9.6]. Default on.
     pub pre_vote: bool,
     /// A leader that has not heard from a quorum for an election timeout steps down, and a follower
     /// that hears its leader ignores candidates [Ongaro14 §6.2, §4.2.3]. Default on.
     pub check_quorum: bool,
-    /// Answer reads from a lease instead of a round of heartbeats: the share of the shortest election
-    /// timeout, in percent, that the lease may use; the rest is the bound on how far two clocks drift
-    /// apart in that time. Off (`None`) by default; needs `check_quorum`. **The same on every node**: one without
-    /// leases votes right after a restart, although it may just have answered a leader.
+    /// Serves reads from a lease instead of a heartbeat round. The value is the lease duration in
+    /// percent of the minimum election timeout; the remainder is the margin for clock drift. Off
+    /// (`None`) by default; needs `check_quorum`. **Must be on or off on all nodes alike**: a node
+    /// without leases votes right after a restart, although it may just have confirmed a leader.
     ///
     /// With `Some(0)` a node honours the leases of others and uses none itself. To turn leases on or
     /// off in a running cluster, first restart every node with `Some(0)`, then with the new value.
     ///
-    /// A node notices that its machine was suspended. In a virtual machine that its hypervisor pauses or moves it may not,
-    /// and reads may be stale: use no leases there.
+    /// A node detects that its machine was suspended, but may not detect that a hypervisor paused
+    /// or migrated it. Reads may then be stale, so do not use leases in such virtual machines.
     pub lease_percent: Option<u8>,
-    /// A leader sends entries while its own disk writes them [Ongaro14 §10.2.1]. Default on.
+    /// Whether a leader sends entries in parallel with its own disk write [Ongaro14 §10.2.1].
+    /// Default on.
     pub parallel_write: bool,
-    /// Payload bytes of one append. Default 1 MiB; an entry that is larger goes alone.
+    /// Maximum payload bytes of one append. Default 1 MiB. A larger entry is sent alone.
     pub append_bytes_max: usize,
-    /// Payload bytes on their way to one follower. One at least. Default 16 MiB.
+    /// Maximum payload bytes in flight to one follower. At least 1. Default 16 MiB.
     pub inflight_bytes_max: usize,
-    /// Appends on their way to one follower. One at least. Default 256.
+    /// Maximum number of appends in flight to one follower. At least 1. Default 256.
     pub inflight_appends_max: usize,
-    /// Entries that a node keeps behind its newest snapshot, in payload bytes, so that a follower
-    /// that is a little behind needs no snapshot. Default 64 MiB.
+    /// Payload bytes of entries that a node retains although its newest snapshot covers them, so
+    /// that a slightly lagging follower needs no snapshot. Default 64 MiB.
     pub keep_bytes: usize,
-    /// Commands that may wait uncommitted at a leader, in payload bytes; more are refused as busy.
-    /// Default 64 MiB.
+    /// Maximum payload bytes of uncommitted commands at a leader. Further commands are rejected as
+    /// busy. Default 64 MiB.
     pub uncommitted_bytes_max: usize,
     /// A planted bug.
     #[cfg(feature = "faults")]
@@ -77,10 +79,10 @@ impl Config {
         }
     }
 
-    /// Whether a node can run with it.
+    /// Checks that a node can run with this configuration.
     ///
     /// # Errors
-    /// The first field that breaks a rule, its value and the rule.
+    /// The first invalid field, with its value and the rule that it violates.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.members.voters.is_empty() {
             return Err(ConfigError::NoVoters);
@@ -112,19 +114,19 @@ impl Config {
     }
 }
 
-/// A configuration that cannot work. The operator has to correct it.
+/// An invalid configuration, which the operator must correct.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// No node could ever lead.
     #[error("members.voters is empty; name at least one voter")]
     NoVoters,
-    /// An empty range.
+    /// The range of election timeouts is empty.
     #[error("election_timeout {start:?}..={end:?} is empty; the first must not exceed the second")]
     ElectionTimeout {
-        /// The shortest.
+        /// The lower bound.
         start: Duration,
-        /// The longest.
+        /// The upper bound.
         end: Duration,
     },
     /// Followers would time out between two heartbeats.
@@ -137,19 +139,19 @@ pub enum ConfigError {
         /// The shortest election timeout.
         timeout: Duration,
     },
-    /// A leader that may send its followers nothing.
-    #[error("{name} is 0, so that followers would get no entries; one at least")]
+    /// An in-flight limit is zero, so the leader could send no entries.
+    #[error("{name} is 0, so that followers would get no entries; set it to 1 or more")]
     NothingInFlight {
-        /// The field.
+        /// The name of the field.
         name: &'static str,
     },
-    /// Not a usable share of the election timeout.
+    /// The lease is not shorter than the election timeout.
     #[error("lease_percent {percent} must lie between 0 and 99")]
     Lease {
         /// The value.
         percent: u8,
     },
-    /// Without it followers elect another leader while the lease lasts.
+    /// Without `check_quorum`, followers could elect another leader during a lease.
     #[error("lease_percent needs check_quorum, without which a lease protects nothing")]
     LeaseWithoutCheckQuorum,
 }

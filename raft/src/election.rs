@@ -1,4 +1,4 @@
-//! Elections [Ongaro14 §3.4]: timeouts, pre-vote, votes, and taking office.
+//! Elections [Ongaro14 §3.4]: timeouts, pre-vote, votes, and becoming leader.
 
 use crate::{
     message::Message,
@@ -17,28 +17,28 @@ use consensus_core::{
 
 impl Raft {
     pub(crate) fn start(&mut self, effects: &mut Effects<Self>) {
-        self.since.settle(effects.durable());
+        self.term_record.settle(effects.durable());
         // A leader heard just before the restart may hold a lease that relies on this node ignoring candidates.
         self.sticky = self.config.lease_percent.is_some();
-        self.tell_members(effects);
+        self.report_members(effects);
         if let Some(manifest) = self.members.snapshot() {
             effects.emit(Event::Restore(Box::new(manifest.clone())));
         }
         self.await_leader(effects);
     }
 
-    /// The record that a leader's requests rest on: its term, which is on disk already.
+    /// The record that a leader's messages depend on: its term, which is already durable.
     #[inline]
     pub(crate) fn authority(&self) -> Lsn {
         if planted!(self.config, LeadsBeforeDisk) {
             Lsn::ZERO
         } else {
-            self.since.lsn()
+            self.term_record.lsn()
         }
     }
 
-    /// Starts the election timeout anew: first the part in which candidates are ignored, then the
-    /// drawn rest. Together they are one draw from the configured range.
+    /// Restarts the election timeout. It has a fixed part, during which candidates are ignored, and
+    /// a random remainder. Their sum is uniform over the configured range.
     pub(crate) fn await_leader(&self, effects: &mut Effects<Self>) {
         self.await_quiet(effects);
         effects.cancel_timer(Timer::Election);
@@ -59,22 +59,24 @@ impl Raft {
     }
 
     pub(crate) fn on_election_timeout(&mut self, effects: &mut Effects<Self>) {
-        // Only the end of stickiness arms this timer: one that comes before that had expired when the leader was heard.
+        // Only the end of stickiness arms this timer. If the node is sticky, the timer is stale: it
+        // had already expired when the leader was heard.
         if self.sticky || matches!(self.role, Role::Leader(_)) || self.wake_follower(true, effects)
         {
             return;
         }
         if self.heard {
-            // The leader spoke in this batch, and was answered: it may rely on this node for a lease.
+            // This node responded to the leader in this batch, so the leader may count it toward a
+            // lease.
             return self.await_leader(effects);
         }
         self.leader = None;
         self.sticky = false;
         self.await_leader(effects);
-        // A node whose disk has not even stored its last candidacy could not take office. A term that
-        // came with another node's request is different: its record is only just being written.
-        let hangs = matches!(self.role, Role::Candidate { .. }) && !self.since.is_durable();
-        let unfit = hangs || self.hung.is_some() || self.dismissed;
+        // A candidate whose last vote is still not durable could not become leader. This does not
+        // apply to a follower, whose term may just have come from another node's request.
+        let hangs = matches!(self.role, Role::Candidate { .. }) && !self.term_record.is_durable();
+        let unfit = hangs || self.hung.is_some() || self.is_removed;
         let may_lead = self.may_lead();
         if unfit || !(may_lead || self.blocks_election) {
             return;
@@ -86,7 +88,7 @@ impl Raft {
         }
     }
 
-    /// Asks whether it would be elected. Changes nothing durable, here or anywhere.
+    /// Asks for pre-votes, which changes no durable state on any node.
     fn pre_campaign(&mut self, effects: &mut Effects<Self>) {
         self.role = Role::PreCandidate {
             granted: vec![self.config.node],
@@ -103,8 +105,9 @@ impl Raft {
         }
     }
 
-    /// Stands for election. Asks while the own term is being written, but takes office only when it
-    /// is on disk: otherwise it could lead the same term twice.
+    /// Starts an election. Vote requests are sent in parallel with the write of the new term, but
+    /// the node becomes leader only once that is durable. Otherwise it could lead the same term
+    /// twice.
     pub(crate) fn campaign(&mut self, transfer: bool, effects: &mut Effects<Self>) {
         let Some(term) = self.term.checked_add(1) else {
             return;
@@ -140,7 +143,7 @@ impl Raft {
             .collect()
     }
 
-    /// Writes a term and the vote in it as one record.
+    /// Persists a term and its vote atomically, in one record.
     fn enter_term(&mut self, term: u64, vote: Option<NodeId>, effects: &mut Effects<Self>) {
         assert!(
             term > self.term || (term == self.term && self.vote.is_none()),
@@ -152,8 +155,8 @@ impl Raft {
             self.verified = Index::ZERO;
             self.leader_commit = Index::ZERO;
             self.ack = false;
-            // Not `heard`: the leader of the term before was answered in this batch, and may rely on this node
-            // for a lease.
+            // Keep `heard`: this node responded to the previous leader in this batch, which may
+            // count it toward a lease.
         }
         if planted!(self.config, TermAndVoteApart) && term > self.term {
             let term = self.term;
@@ -162,7 +165,7 @@ impl Raft {
         let lsn = effects.persist(Record::HardState { term, vote });
         self.marks.hard_state(lsn);
         (self.term, self.vote) = (term, vote);
-        self.since = Since::new(lsn, effects.durable());
+        self.term_record = Since::new(lsn, effects.durable());
     }
 
     /// Becomes a follower in `term`, whose leader is not known yet.
@@ -174,7 +177,7 @@ impl Raft {
         self.resign(effects);
     }
 
-    /// Stops leading or standing for election. Requests that wait at a leader are rejected.
+    /// Steps down as leader or candidate. A leader rejects its pending requests.
     pub(crate) fn resign(&mut self, effects: &mut Effects<Self>) {
         match core::mem::replace(&mut self.role, Role::Follower) {
             Role::Leader(leader) => {
@@ -192,8 +195,7 @@ impl Raft {
         }
     }
 
-    /// The one place where terms are compared: every message passes here first. Returns whether its
-    /// content may be handled.
+    /// Checks the term of every incoming message. Returns whether the message should be handled.
     #[inline]
     pub(crate) fn accepts_term(
         &mut self,
@@ -216,12 +218,12 @@ impl Raft {
         message: &Message,
         effects: &mut Effects<Self>,
     ) -> bool {
-        self.tell_removed(from, message, effects);
+        self.notify_if_removed(from, message, effects);
         self.note_unlisted_candidate(from, message);
         match message {
-            // A pre-vote names a term that no node is in yet: it is judged, not adopted.
+            // A pre-vote request carries a future term, which must not be adopted.
             Message::RequestVote { pre: true, .. } => true,
-            // A granted pre-vote answers such a request.
+            // A granted pre-vote echoes that future term.
             Message::Vote {
                 pre: true,
                 granted: true,
@@ -231,17 +233,17 @@ impl Raft {
                 transfer: false, ..
             } if self.ignores_candidates() => {
                 if term < self.term {
-                    self.refuse_vote(from, false, effects);
+                    self.reject_vote(from, false, effects);
                 }
                 false
             }
-            // This message is about a log, not about a term.
+            // A removal notice describes a committed entry, so it is valid in any term.
             Message::Removed { .. } if term < self.term => true,
             _ if term < self.term => {
-                self.answer_stale(from, message, effects);
+                self.respond_to_stale_term(from, message, effects);
                 false
             }
-            // A peer that claims a term so high that no successor fits is broken or hostile.
+            // Only a broken or hostile peer sends a term that is close to overflow.
             _ if term >= Self::TERM_LIMIT => false,
             _ => {
                 self.become_follower(term, effects);
@@ -250,13 +252,19 @@ impl Raft {
         }
     }
 
-    /// Terms at or above this are refused: a node that took one over could never go past it.
+    /// Messages with this term or a higher one are ignored, so that a peer cannot exhaust the
+    /// terms.
     pub const TERM_LIMIT: u64 = 1 << 62;
 
-    /// Answers a message of an older term with the present one; without that its sender would stay there for ever.
-    fn answer_stale(&mut self, from: NodeId, message: &Message, effects: &mut Effects<Self>) {
+    /// Responds to a message of an older term with the current term, so that the sender catches up.
+    fn respond_to_stale_term(
+        &mut self,
+        from: NodeId,
+        message: &Message,
+        effects: &mut Effects<Self>,
+    ) {
         match message {
-            Message::RequestVote { pre, .. } => self.refuse_vote(from, *pre, effects),
+            Message::RequestVote { pre, .. } => self.reject_vote(from, *pre, effects),
             Message::Append { .. }
             | Message::Heartbeat { .. }
             | Message::Commit { .. }
@@ -286,7 +294,7 @@ impl Raft {
         self.config.check_quorum && is_led
     }
 
-    fn refuse_vote(&self, to: NodeId, pre: bool, effects: &mut Effects<Self>) {
+    fn reject_vote(&self, to: NodeId, pre: bool, effects: &mut Effects<Self>) {
         effects.send(
             to,
             Message::Vote {
@@ -306,7 +314,7 @@ impl Raft {
         transfer: bool,
         effects: &mut Effects<Self>,
     ) {
-        // The last entry's term first, then the length; equal is fine [Ongaro14 §3.6.1].
+        // Compare the last term first, then the length; a tie is up to date [Ongaro14 §3.6.1].
         let own = (self.log.last_epoch().round(), self.log.last());
         // The log of a disk that is not admitted may lack entries that this node has acknowledged.
         let up_to_date = (last_term, last) >= own && self.is_admitted();
@@ -323,7 +331,7 @@ impl Raft {
                     },
                 );
             } else {
-                self.refuse_vote(from, pre, effects);
+                self.reject_vote(from, pre, effects);
             }
             return;
         }
@@ -332,7 +340,7 @@ impl Raft {
         }
         let free = self.vote.is_none_or(|vote| vote == from) && self.leader.is_none();
         if !(free && up_to_date) {
-            return self.refuse_vote(from, pre, effects);
+            return self.reject_vote(from, pre, effects);
         }
         if self.vote.is_none() {
             self.enter_term(term, Some(from), effects);
@@ -345,7 +353,7 @@ impl Raft {
         if planted!(self.config, VoteBeforeDisk) {
             effects.send_early(from, granted, Early::QuorumHolds);
         } else {
-            // Held: it leaves when the vote is on disk.
+            // The persistence gate holds this message until the vote is durable.
             effects.send(from, granted);
         }
         self.await_leader(effects);
@@ -372,7 +380,7 @@ impl Raft {
             Role::Candidate { granted } if !pre && term == expected => granted,
             _ => return,
         };
-        // A set of ids: a duplicate changes nothing.
+        // Ignore duplicate votes.
         if granted.contains(&from) {
             return;
         }
@@ -382,13 +390,13 @@ impl Raft {
             if pre {
                 self.campaign(false, effects)
             } else {
-                self.take_office(effects)
+                self.become_leader(effects)
             }
         }
     }
 
-    /// Whether the nodes that granted their votes are a quorum. A candidate's own vote counts only when
-    /// it is on disk, and without it no candidate takes office.
+    /// Whether a quorum has granted its votes. The candidate's own vote is required, and counts
+    /// only once it is durable.
     fn is_elected(&self) -> bool {
         let (Role::PreCandidate { granted } | Role::Candidate { granted }) = &self.role else {
             return false;
@@ -397,7 +405,7 @@ impl Raft {
     }
 
     pub(crate) fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
-        self.since.settle(lsn);
+        self.term_record.settle(lsn);
         if let Some(hung) = &mut self.hung {
             hung.settle(lsn);
             self.hung = Some(*hung).filter(|hung| !hung.is_durable());
@@ -411,27 +419,27 @@ impl Raft {
                 if let Some((waiting, _)) = &mut leader.waiting {
                     waiting.settle(lsn);
                 }
-                if let Some(own) = leader.unsynced.settle_newest(lsn) {
-                    leader.own = own;
-                    leader.moved = true;
+                if let Some(index) = leader.unsynced.settle_newest(lsn) {
+                    leader.persisted_index = index;
+                    leader.match_advanced = true;
                 }
             }
             Role::Candidate { granted }
-                if self.since.is_durable() && !granted.contains(&self.config.node) =>
+                if self.term_record.is_durable() && !granted.contains(&self.config.node) =>
             {
                 granted.push(self.config.node);
                 granted.sort_unstable();
                 if self.is_elected() {
-                    self.take_office(effects);
+                    self.become_leader(effects);
                 }
             }
             Role::Follower | Role::PreCandidate { .. } | Role::Candidate { .. } => {}
         }
     }
 
-    fn take_office(&mut self, effects: &mut Effects<Self>) {
+    fn become_leader(&mut self, effects: &mut Effects<Self>) {
         assert!(
-            self.since.is_durable() || planted!(self.config, LeadsBeforeDisk),
+            self.term_record.is_durable() || planted!(self.config, LeadsBeforeDisk),
             "a term led twice: term {} is not on disk",
             self.term
         );
@@ -445,8 +453,8 @@ impl Raft {
             progress,
             proposed: Vec::new(),
             unsynced: Unsynced::new(effects.durable()),
-            own: last,
-            moved: false,
+            persisted_index: last,
+            match_advanced: false,
             uncommitted_bytes: 0,
             committed_bytes: 0,
             waiting: None,
@@ -468,7 +476,8 @@ impl Raft {
             self.config.heartbeat..=self.config.heartbeat,
         );
         effects.set_timer(Timer::CheckQuorum, shortest..=shortest);
-        // An entry of the own term, so that those before it can be committed [Ongaro14 §6.4].
+        // Append an entry of the new term, so that earlier entries can be committed
+        // [Ongaro14 §6.4].
         let place = Place {
             kind: EntryKind::Noop,
             ..self.log.next_place(self.epoch())
@@ -476,13 +485,14 @@ impl Raft {
         self.append_own(Run::single(place, b""), effects);
     }
 
-    /// After so many quorum checks an idle leader writes a record: a disk that hangs or is full is
-    /// noticed only by a write.
+    /// Quorum checks after which an idle leader writes a record, because only a write detects a
+    /// hung or full disk.
     const IDLE_CHECKS: u8 = 8;
 
-    /// Runs once per election timeout. A leader that does not hear from a quorum steps down
-    /// [Ongaro14 §6.2]. So does one whose own disk has had a record waiting for the longest election
-    /// timeout: disks stall for the shortest now and then, and another leader's may be no better.
+    /// Runs once per election timeout. The leader steps down if it has not heard from a quorum
+    /// [Ongaro14 §6.2], or if a local write has been pending for the maximum election timeout. The
+    /// minimum timeout would be too strict: disks occasionally stall that long, and the next
+    /// leader's may be no better.
     pub(crate) fn on_check_quorum(&mut self, now: Time, effects: &mut Effects<Self>) {
         let shortest = *self.config.election_timeout.start();
         let (node, commit) = (self.config.node, self.commit);
@@ -528,40 +538,40 @@ impl Raft {
         }
     }
 
-    /// Reports that a request was certainly not carried out. No disk has to hold that: while this node's disk hangs, the
-    /// application can look for the leader.
+    /// Reports that a request was certainly not executed. This depends on no durable state, so the
+    /// application can look for the leader even while this node's disk hangs.
     pub(crate) fn reject(&self, token: Option<Token>, reason: Reason, effects: &mut Effects<Self>) {
         let why = Early::Authority(Lsn::ZERO);
         effects.emit_early(Event::Rejected { token, reason }, why);
     }
 
     /// Reports each change of leader to the application once.
-    pub(crate) fn tell_leader(&mut self, effects: &mut Effects<Self>) {
-        if self.leader_told != Some((self.term, self.leader)) {
-            self.tell_leader_anew(effects);
+    pub(crate) fn report_leader(&mut self, effects: &mut Effects<Self>) {
+        if self.reported_leader != Some((self.term, self.leader)) {
+            self.report_leader_change(effects);
         }
     }
 
-    /// A term that this disk may lose is reported only with its leader. Until then, an application that takes this node for
-    /// the leader learns that it leads no more.
-    fn tell_leader_anew(&mut self, effects: &mut Effects<Self>) {
+    /// A term that is not durable yet is reported only together with its leader. Until then, a
+    /// former leader's application learns only that it no longer leads.
+    fn report_leader_change(&mut self, effects: &mut Effects<Self>) {
         self.reject_forwarded(effects);
         let node = self.config.node;
-        let (term, leader) = match self.leader_told {
-            _ if self.leader.is_some() || self.since.is_durable() => (self.term, self.leader),
+        let (term, leader) = match self.reported_leader {
+            _ if self.leader.is_some() || self.term_record.is_durable() => (self.term, self.leader),
             Some((term, Some(leader))) if leader == node => (term, None),
             _ => return,
         };
-        self.leader_told = Some((term, leader));
+        self.reported_leader = Some((term, leader));
         let epoch = Epoch::of_term(term);
-        let told = Event::LeaderChanged { epoch, leader };
+        let event = Event::LeaderChanged { epoch, leader };
         match leader {
             Some(leader) if leader == node => {
-                effects.emit_early(told, Early::Authority(self.authority()));
+                effects.emit_early(event, Early::Authority(self.authority()));
             }
-            // It was elected: a quorum's disks hold its term.
-            Some(_) => effects.emit_early(told, Early::QuorumHolds),
-            None => effects.emit_early(told, Early::Authority(Lsn::ZERO)),
+            // The leader was elected, so its term is durable on a quorum.
+            Some(_) => effects.emit_early(event, Early::QuorumHolds),
+            None => effects.emit_early(event, Early::Authority(Lsn::ZERO)),
         }
     }
 }

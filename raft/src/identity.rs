@@ -1,4 +1,4 @@
-//! Which membership entries mean this node's disk: see [`consensus_core::admission`].
+//! Which membership entries refer to this node's current disk: see [`consensus_core::admission`].
 
 use crate::node::Raft;
 use consensus_core::{

@@ -1,5 +1,5 @@
-//! The safety properties of Raft [Ongaro14 figure 3.2], by their names in the paper, checked against
-//! what is on disk, what is sent and what is reported to applications.
+//! The safety properties of Raft, named as in [Ongaro14 figure 3.2]. They are checked against
+//! durable records, sent messages and events delivered to applications.
 
 use crate::{
     config::Config,
@@ -35,21 +35,21 @@ const SAME_MEMBERSHIP: usize = 8;
 pub struct RaftInvariants {
     /// The leader of each term.
     leaders: BTreeMap<u64, NodeId>,
-    /// The vote of each node in each term, over its whole life.
+    /// The vote of each node in each term, across restarts.
     votes: BTreeMap<(NodeId, u64), NodeId>,
-    /// Every entry ever written: its digest and the epoch before it.
+    /// Every entry ever written: its digest and the epoch of the preceding entry.
     entries: BTreeMap<(Index, Epoch), (u64, Epoch)>,
     /// Every entry reported to any application: epoch, digest, and the term of the first node that reported it.
     committed: BTreeMap<Index, (Epoch, u64, u64)>,
     /// The term of each node.
     terms: BTreeMap<NodeId, u64>,
-    /// What each node's disk holds.
+    /// The durable state of each node.
     disks: BTreeMap<NodeId, Disk>,
-    /// Disks that were replaced. A leader that is behind may still count what they have acknowledged.
+    /// Disks that were replaced. A stale leader may still count their acknowledgements.
     lost: Vec<(NodeId, Disk)>,
-    /// The term of each leader, the end of its log, and up to where it has committed.
+    /// Each leader's term, last index and commit index.
     ends: BTreeMap<NodeId, (u64, Index, Index)>,
-    /// How many voters there are, while no log contains a change, on disk or in memory.
+    /// The number of voters, until any log contains a membership change, durable or not.
     voters: Option<usize>,
     /// The nodes whose disks were replaced.
     replaced: BTreeSet<NodeId>,
@@ -60,13 +60,13 @@ pub struct RaftInvariants {
     judged: [u64; 9],
 }
 
-/// What a disk holds: everything up to `covered` as part of a state, the rest as entries.
+/// A node's durable state: a snapshot up to `covered`, and the entries after it.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     covered: Index,
     entries: BTreeMap<Index, Epoch>,
     term: u64,
-    /// The incarnation that was last compared with it.
+    /// The last incarnation that was checked against this state.
     boot: Option<Boot>,
 }
 
@@ -80,7 +80,7 @@ fn digest(run: &Run, payload: &[u8]) -> u64 {
     consensus_core::digest(&(run.kind(), payload))
 }
 
-/// The entries of a run: place, digest, epoch before.
+/// The entries of a run: index, digest and the epoch of the preceding entry.
 fn entries(run: &Run) -> impl Iterator<Item = (Index, u64, Epoch)> + '_ {
     run.iter().enumerate().map(move |(offset, payload)| {
         let previous = if offset == 0 {
@@ -113,7 +113,7 @@ impl RaftInvariants {
         })
     }
 
-    /// If two logs hold an entry of the same place and term, they hold the same entries up to it.
+    /// If two logs have an entry with the same index and term, they are identical up to that entry.
     fn log_matching(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, digest, previous) in entries(run) {
             let known = *self
@@ -141,13 +141,13 @@ impl RaftInvariants {
             let first = (run.epoch(), digest, term);
             let known = *self.committed.entry(index).or_insert(first);
             self.judge(STATE_MACHINE_SAFETY, known.1 == digest, || {
-                format!("node {node} was told another entry at {index} than somebody before")
+                format!("node {node} delivered an entry at {index} that differs from an earlier delivery")
             })?;
         }
         Ok(())
     }
 
-    /// An entry reported as committed is on the disks of a majority. That one node believes so is not enough.
+    /// An entry reported as committed is actually durable on a majority.
     fn quorum_on_disk(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         let Some(voters) = self.voters else {
             return Ok(());
@@ -157,12 +157,12 @@ impl RaftInvariants {
         let disks = self.disks.values().chain(lost);
         let holding = disks.filter(|disk| disk.holds(last, epoch)).count();
         self.judge(QUORUM_ON_DISK, holding >= majority(voters), || {
-            format!("node {node} was told {last} of term {epoch}, which {holding} disks hold")
+            format!("node {node} delivered {last} of term {epoch}, which {holding} disks hold")
         })
     }
 
-    /// A leader commits what a majority of its voters have on disk. A change counts from the append on [Ongaro14 §4.1],
-    /// also while no disk holds it.
+    /// A leader commits only entries that are durable on a quorum of its voters. A membership takes
+    /// effect when it is appended [Ongaro14 §4.1], even before it is durable anywhere.
     fn committed_by_quorum(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let index = state.commit;
         // Entries of earlier terms may have been committed by a leader with other voters.
@@ -182,8 +182,9 @@ impl RaftInvariants {
         })
     }
 
-    /// A node starts with everything that its disk holds, records that were released or written anew included. Only
-    /// a restart is judged: a log in memory is ahead of its disk, and may have dropped what stands there.
+    /// A restarted node recovers everything that was durable, even if records were released or
+    /// rewritten. Checked only after a restart: a running node's log is ahead of its disk, and may
+    /// have truncated durable entries.
     fn kept(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let disk = self.disks.entry(node).or_default();
         let before = disk.boot.replace(state.config.boot());
@@ -234,7 +235,7 @@ impl RaftInvariants {
         Ok(())
     }
 
-    /// At most one leader a term.
+    /// At most one leader per term.
     fn election_safety(&mut self, node: NodeId, term: u64) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(node);
         self.judge(ELECTION_SAFETY, leader == node, || {
@@ -368,7 +369,7 @@ impl Invariants<Raft> for RaftInvariants {
     }
 
     fn stepped(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
-        debug_assert!(state.told <= state.commit && state.commit <= state.log.last());
+        debug_assert!(state.delivered_index <= state.commit && state.commit <= state.log.last());
         self.kept(node, state)?;
         self.same_membership(node, state)?;
         self.terms.insert(node, state.term);

@@ -187,12 +187,12 @@ mod node;
 #[cfg(feature = "faults")]
 mod planted_bug;
 mod progress;
+mod quiescence;
 mod read;
 mod reclaim;
 mod record;
 mod recovery;
 mod replication;
-mod rest;
 mod snapshot;
 mod status;
 mod transfer;

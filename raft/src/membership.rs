@@ -12,14 +12,14 @@ use consensus_core::{
     log::{EntryKind, Place, Run},
 };
 
-/// The memberships that the log contains, in its order. The last one is in force from the moment it is
-/// appended [Ongaro14 §4.1]; a truncation goes back to the one before.
+/// The memberships in the log, in log order. The last one takes effect as soon as it is appended
+/// [Ongaro14 §4.1]; truncating it restores the previous one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Configurations {
-    /// The one of the snapshot, or the initial one.
+    /// The snapshot's membership, or the initial one.
     base: (Index, Membership),
     appended: Vec<(Index, Membership)>,
-    /// Of the newest.
+    /// The voters of the newest membership.
     voters: Joint,
     snapshot: Option<Box<Manifest>>,
     /// Counts the changes of this value, so that a driver notices them cheaply.
@@ -59,7 +59,8 @@ impl Configurations {
         &self.entry_as_of(index).1
     }
 
-    /// The same, with the index of the entry or snapshot that holds the membership.
+    /// Like [`as_of`](Self::as_of), with the index of the entry or snapshot that holds the
+    /// membership.
     pub(crate) fn entry_as_of(&self, index: Index) -> &(Index, Membership) {
         let before = |(at, _): &&(Index, Membership)| *at <= index;
         let newest = self.appended.iter().rev().find(before);
@@ -90,7 +91,8 @@ impl Configurations {
         self.changes.0 += 1;
     }
 
-    /// Whether `holds` for the voters as of an entry that is not older than the base, or for any after it.
+    /// Whether `holds` is true for the voters as of `index`, or for any later voters. `index` must
+    /// not be older than the base.
     pub(crate) fn any_since(&self, index: Index, holds: impl Fn(&Joint) -> bool) -> bool {
         let later = self.appended.iter().filter(|(at, _)| *at > index);
         let later = later.map(|(_, membership)| membership);
@@ -129,7 +131,7 @@ impl Configurations {
         self.changed();
     }
 
-    /// Entries from `from` on are gone. Returns whether that changes the membership.
+    /// Drops the memberships at index `from` and later. Returns whether there were any.
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
         let before = self.appended.len();
         self.appended.retain(|(index, _)| *index < from);
@@ -137,7 +139,7 @@ impl Configurations {
         before != self.appended.len()
     }
 
-    /// A snapshot contains the membership as of its last entry, and replaces what was logged up to there.
+    /// Replaces the memberships that a snapshot covers with the snapshot's membership.
     pub(crate) fn restored(&mut self, manifest: Box<Manifest>) {
         self.appended.retain(|(index, _)| *index > manifest.index);
         self.base = (manifest.index, manifest.members.clone());
@@ -160,42 +162,44 @@ impl Raft {
         }
     }
 
-    /// The newest membership with `changes` made, if they are allowed now.
+    /// Applies `changes` to the newest membership, if a change is allowed now.
     fn changed(&self, changes: &[MemberChange]) -> Result<Membership, Reason> {
         let Role::Leader(leader) = &self.role else {
             return Err(Reason::NotLeader { hint: self.leader });
         };
         let (index, newest) = self.members.newest();
-        let hasty = planted!(self.config, ChangeWhilePending);
-        // One change at a time, and none before an entry of the own term is committed: otherwise two
-        // leaders could decide by disjoint majorities [Ongaro15].
-        if (*index > self.commit && !hasty)
+        let skips_checks = planted!(self.config, ChangeWhilePending);
+        // Allow one change at a time, and none before an entry of this term is committed. Otherwise
+        // two leaders could commit with disjoint majorities [Ongaro15].
+        if (*index > self.commit && !skips_checks)
             || !newest.outgoing.is_empty()
             || leader.transfer.is_some()
         {
             return Err(Reason::ChangePending { index: *index });
         }
-        if !leader.reads.may_serve() && !hasty {
+        if !leader.reads.may_serve() && !skips_checks {
             return Err(Reason::ChangePending {
                 index: self.log.last(),
             });
         }
         let mut next = newest.changed(changes, |node| self.is_caught_up(node))?;
-        let moved = |a: &[Member], b: &[Member]| {
+        let count_missing = |a: &[Member], b: &[Member]| {
             a.iter()
                 .filter(|m| b.iter().all(|n| n.node != m.node))
                 .count()
         };
-        let moved = moved(&next.voters, &newest.voters) + moved(&newest.voters, &next.voters);
-        // One voter more or less: any two majorities overlap, so no joint step is needed
-        // [Ongaro14 §4.1]. More: both sets must agree until it is committed [Ongaro14 §4.3].
-        if moved > 1 {
+        let changed_voters = count_missing(&next.voters, &newest.voters)
+            + count_missing(&newest.voters, &next.voters);
+        // If one voter is added or removed, any old and new majorities overlap [Ongaro14 §4.1]. A
+        // larger change needs joint consensus [Ongaro14 §4.3].
+        if changed_voters > 1 {
             next.outgoing.clone_from(&newest.voters);
         }
-        // The new voters count from the append on. Without a majority of them the entry is never committed, the leader steps
-        // down, and nodes that lack the entry cannot be elected.
-        if moved > 0
-            && !hasty
+        // The new voters take effect on append. Without a responsive majority of them, the entry
+        // would never commit, the leader would step down, and nodes without the entry could not be
+        // elected.
+        if changed_voters > 0
+            && !skips_checks
             && let Some(node) = self.missing(&next)
         {
             return Err(Reason::TooFarBehind { node });
@@ -203,7 +207,7 @@ impl Raft {
         Ok(next)
     }
 
-    /// The first voter that does not keep up with this leader, if the others cannot commit what comes under `next`.
+    /// Returns a lagging voter if the voters that keep up are not a quorum of `next`.
     fn missing(&self, next: &Membership) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;
@@ -220,9 +224,10 @@ impl Raft {
             .map(|member| member.node)
     }
 
-    /// A learner may vote when it lacks no more than what one window can carry, and has shown that it
-    /// runs at all: a voter far behind would stall the quorum [Ongaro14 §4.2.1]. It has to hold the newest membership too:
-    /// older ones name disks that were replaced since, and it would refuse the very nodes that need its vote.
+    /// A learner may be promoted when it is responsive and at most one window behind, because a
+    /// lagging voter would stall commits [Ongaro14 §4.2.1]. It must also have the newest
+    /// membership: an older one may list replaced disks, and the learner would then reject the
+    /// nodes that need its vote.
     fn is_caught_up(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
@@ -245,12 +250,12 @@ impl Raft {
         let run = Run::single(place, &membership.to_entry());
         self.membership_appended(&run, effects);
         self.append_own(run, effects);
-        self.meet_members();
+        self.sync_progress_with_members();
     }
 
     /// A leader keeps one `Progress` for every member. A new member is sent the entry that adds it:
     /// with nothing to send, an idle leader would never find out what the member lacks.
-    fn meet_members(&mut self) {
+    fn sync_progress_with_members(&mut self) {
         let (peers, before) = (self.peers(), self.log.last().previous());
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -264,7 +269,7 @@ impl Raft {
             }
         }
         leader.progress.sort_by_key(|progress| progress.peer);
-        leader.moved = true;
+        leader.match_advanced = true;
     }
 
     /// Leaves a joint membership once it is committed [Ongaro14 §4.3].
@@ -280,9 +285,9 @@ impl Raft {
         }
     }
 
-    /// Whether this node stands for election: a voter does. So does one whose last entry takes its vote away, until it
-    /// knows that entry as committed [Ongaro14 §4.2.2]: those that vote from then on may lack the entry, and need the
-    /// votes of nodes that hold it and grant them none.
+    /// Whether this node may campaign. Voters may. So may a node whose newest membership removes
+    /// its vote, until it knows that entry to be committed [Ongaro14 §4.2.2]: the remaining voters
+    /// may lack the entry, and then cannot get the votes of the nodes that have it.
     pub(crate) fn may_lead(&self) -> bool {
         let (index, newest) = self.members.newest();
         let (previous_index, previous) = self.members.entry_as_of(index.previous());
@@ -290,9 +295,9 @@ impl Raft {
             || *index > self.commit && self.votes_in(*previous_index, previous)
     }
 
-    /// A leader that is no longer a voter manages the group until that change is committed and announced, and
-    /// every entry that it has accepted is committed too. Then it steps down [Ongaro14 §4.2.2]. It would never
-    /// learn the outcome of the other entries, and their clients would wait in vain.
+    /// A leader that is no longer a voter keeps leading until that change and all entries that it
+    /// accepted are committed, and then steps down [Ongaro14 §4.2.2]. If it left earlier, it would
+    /// never learn the outcome of those entries, and could not respond to their clients.
     #[inline]
     pub(crate) fn leave_when_removed(&mut self, effects: &mut Effects<Self>) {
         let leaving =
@@ -300,16 +305,16 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role {
             leader.leaving = leaving;
             if leaving && self.commit == self.log.last() {
-                self.name_transfer_target(effects);
+                self.transfer_before_leaving(effects);
                 self.resign(effects);
             }
         }
     }
 
-    /// Notifies a removed node that asks for votes, if its log lacks the committed entry that removed
-    /// it: no leader sends it anything any more. A node that was added by an entry that this node lacks
-    /// has the more complete log, and is not notified.
-    pub(crate) fn tell_removed(
+    /// Notifies a removed node that requests votes, if its log lacks the committed removal. No
+    /// leader replicates to it any more. A node that was added by an entry unknown here has the
+    /// more complete log, and is not notified.
+    pub(crate) fn notify_if_removed(
         &self,
         from: NodeId,
         message: &Message,
@@ -369,8 +374,8 @@ impl Raft {
             && !self.may_lead();
     }
 
-    /// A node whose log goes further reports that this node was removed. This node's own log does not contain that
-    /// entry and never will. So the node only stops standing for election, and does not change its membership.
+    /// Handles a removal notice from a node with a more complete log. This node's log will never
+    /// contain that entry, so it only stops campaigning and keeps its membership.
     pub(crate) fn on_removed(
         &mut self,
         index: Index,
@@ -378,17 +383,17 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         let newest = self.members.newest().0;
-        // After a restart a node may hold the entry and not know any more that it is committed.
+        // After a restart, a node may have the entry but no longer know that it is committed.
         let is_news = index > newest || (index == newest && index > self.commit);
-        let newer = is_news && !self.dismissed;
+        let newer = is_news && !self.is_removed;
         if newer && self.leader.is_none() && !members.nodes().contains(&self.config.node) {
-            self.dismissed = true;
+            self.is_removed = true;
             self.role = Role::Follower;
             effects.emit(Event::MembersChanged { index, members });
         }
     }
 
-    pub(crate) fn tell_members(&self, effects: &mut Effects<Self>) {
+    pub(crate) fn report_members(&self, effects: &mut Effects<Self>) {
         let (index, members) = self.members.newest().clone();
         effects.emit(Event::MembersChanged {
             index,
@@ -398,12 +403,12 @@ impl Raft {
 
     pub(crate) fn membership_appended(&mut self, run: &Run, effects: &mut Effects<Self>) {
         self.members.appended(run);
-        self.tell_members(effects);
+        self.report_members(effects);
     }
 
     pub(crate) fn truncate_members(&mut self, from: Index, effects: &mut Effects<Self>) {
         if self.members.truncate(from) {
-            self.tell_members(effects);
+            self.report_members(effects);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The node's state, and the dispatch of inputs to handlers. Decides nothing.
+//! The node's state, and the dispatch of inputs to handlers.
 
 use crate::{
     config::Config,
@@ -18,62 +18,62 @@ use consensus_core::{
     rest::LeaderRest,
 };
 
-/// The names of timers.
+/// The protocol's timers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// The shortest election timeout has passed without a message from the leader: from now on the node
-    /// listens to candidates. Arms [`Timer::Election`].
+    /// The minimum election timeout has passed without a message from the leader, so the node stops
+    /// ignoring candidates. Arms [`Timer::Election`].
     Quiet,
-    /// The random rest of the election timeout has passed too.
+    /// The randomized remainder of the election timeout has passed too.
     Election,
     /// A leader's next heartbeat.
     Heartbeat,
     /// A leader checks whether it still hears from a quorum.
     CheckQuorum,
-    /// A transfer of leadership has taken too long.
+    /// A leadership transfer has timed out.
     Transfer,
-    /// The leader has not answered a question about reads: it is asked again.
+    /// The leader has not responded to a read index request, which is now retried.
     Reads,
 }
 
-/// What a leader knows beyond the others [Ongaro14 figure 3.1, "volatile state on leaders"].
+/// State that only a leader has [Ongaro14 figure 3.1, "volatile state on leaders"].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leader {
     pub(crate) progress: Vec<Progress>,
     /// Commands of this batch, which become one run at its end.
     pub(crate) proposed: Vec<(Option<Token>, Commands)>,
-    /// Own appends that the own disk has not reported yet.
+    /// Local appends that are not durable yet.
     pub(crate) unsynced: Unsynced<Index>,
-    /// Up to here the own disk has everything.
-    pub(crate) own: Index,
-    /// A follower's `matched`, or `own`, moved in this batch.
-    pub(crate) moved: bool,
+    /// Highest index that is durable on this node.
+    pub(crate) persisted_index: Index,
+    /// A follower's `matched` or this node's `persisted_index` advanced in this batch.
+    pub(crate) match_advanced: bool,
     /// Payload bytes proposed and not committed.
     pub(crate) uncommitted_bytes: usize,
     /// Payload bytes committed since the last heartbeat.
     pub(crate) committed_bytes: usize,
     pub(crate) reads: Reads,
     pub(crate) rest: LeaderRest,
-    /// A record that waits for the disk, and for how many checks of the quorum it has.
+    /// A record that is not durable yet, and the number of quorum checks that it has waited.
     pub(crate) waiting: Option<(Since, u32)>,
-    /// Quorum checks since the own disk last had something to do.
+    /// Quorum checks since the last local disk write.
     pub(crate) idle: u8,
-    /// The transfer of leadership under way.
+    /// The pending leadership transfer.
     pub(crate) transfer: Option<crate::transfer::LeadershipTransfer>,
     /// The leader is no longer a voter. It commits what it has accepted, and accepts nothing new.
     pub(crate) leaving: bool,
 }
 
-/// What a node does in its term.
+/// A node's role in its current term.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Role {
     /// Follows the leader, if one is known.
     Follower,
-    /// Asks whether it would be elected.
+    /// Collects pre-votes.
     PreCandidate { granted: Vec<NodeId> },
-    /// Stands for election. Its own vote counts when it is on disk.
+    /// Collects votes. Its own vote counts once it is durable.
     Candidate { granted: Vec<NodeId> },
-    /// Leads; boxed, for it is much larger than the others.
+    /// Boxed, because it is much larger than the other variants.
     Leader(Box<Leader>),
 }
 
@@ -88,58 +88,60 @@ pub struct Raft {
     pub(crate) log: Tail,
 
     // Volatile.
-    /// The record that the present term rests on.
-    pub(crate) since: Since,
-    /// Invariant: told ≤ commit ≤ last.
+    /// The record of the current term and vote, and whether it is durable.
+    pub(crate) term_record: Since,
+    /// Invariant: delivered ≤ commit ≤ last.
     pub(crate) commit: Index,
-    /// Reported to the application up to here.
-    pub(crate) told: Index,
-    /// The commit index last written down.
+    /// Highest index delivered to the application.
+    pub(crate) delivered_index: Index,
+    /// The commit index that was last written to the log.
     pub(crate) commit_recorded: Index,
     pub(crate) role: Role,
     pub(crate) leader: Option<NodeId>,
     /// The leadership last reported to the application.
-    pub(crate) leader_told: Option<(u64, Option<NodeId>)>,
+    pub(crate) reported_leader: Option<(u64, Option<NodeId>)>,
     /// Heard from the leader within the shortest election timeout: candidates are ignored.
     pub(crate) sticky: bool,
-    /// The leader was heard in this batch: the election timeout starts anew at its end.
+    /// The leader was heard in this batch, so the election timeout restarts at the end of the
+    /// batch.
     pub(crate) heard: bool,
-    /// Reports of a snapshot's progress since the leader last sent a message.
+    /// Snapshot progress reports since the leader's last message.
     pub(crate) reports: u8,
-    /// Up to here the log agrees with the present leader's [Ongaro14 §3.5].
+    /// Highest index known to match the current leader's log [Ongaro14 §3.5].
     pub(crate) verified: Index,
-    /// What the present leader says is committed.
+    /// The current leader's commit index.
     pub(crate) leader_commit: Index,
-    /// The leader waits for an acknowledgement.
+    /// An acknowledgement to the leader is due.
     pub(crate) ack: bool,
     pub(crate) members: crate::membership::Configurations,
-    /// None if the driver has not said on which disk this node runs.
+    /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
-    /// Reads asked here while another node leads.
+    /// Reads forwarded to the leader.
     pub(crate) forwarded: Forwarded,
-    /// A node whose log goes further has reported that this node was removed: it stands for no election
-    /// until it hears a leader.
-    pub(crate) dismissed: bool,
+    /// A node with a more complete log has reported that this node was removed. It does not
+    /// campaign until it hears a leader.
+    pub(crate) is_removed: bool,
     /// This node has missed a membership change: it asks for pre-votes until it hears a leader.
     pub(crate) is_outdated: bool,
-    /// This node is no voter in its own log, but has rejected a candidate that counts on its vote:
-    /// it stands for election itself until there is a leader.
+    /// This node is not a voter in its own log, but has rejected a candidate that needs its vote.
+    /// It campaigns itself until there is a leader.
     pub(crate) blocks_election: bool,
-    /// Its disk hung while it led: it stands for no election before that record is on disk.
+    /// The record on which the disk hung while this node led. It does not campaign until that
+    /// record is durable.
     pub(crate) hung: Option<Since>,
     pub(crate) marks: IgnoredInEq<crate::reclaim::Marks>,
-    /// An idle leader offers rest after so many heartbeats. None: this node never rests.
-    pub(crate) rest_after: Option<u8>,
-    /// At a follower that rests: the newest round whose offer it has accepted.
-    pub(crate) rests: Option<u64>,
+    /// Idle heartbeats after which a leader offers to quiesce. `None` disables quiescence.
+    pub(crate) quiesce_after: Option<u8>,
+    /// On a quiesced follower: the newest round whose offer it accepted.
+    pub(crate) quiesced_round: Option<u64>,
     #[cfg(feature = "faults")]
-    pub(crate) rests_alone: bool,
+    pub(crate) quiesces_without_consent: bool,
     #[cfg(feature = "faults")]
     pub(crate) late_restore: Option<Box<consensus_core::contract::replicated_log::Manifest>>,
 }
 
-/// The configuration and this incarnation's number. Comparisons ignore them: they never change within
-/// an incarnation, so two states never differ in them.
+/// The configuration and the boot number. Comparisons ignore them, because they are constant within
+/// an incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct StaticConfig(pub(crate) IgnoredInEq<(Config, Boot)>);
 
@@ -173,7 +175,7 @@ impl Protocol for Raft {
         Self::recover_within(config, boot, records, usize::MAX)
     }
 
-    // Into the driver, which knows what kind of input it has, and so neither builds the enum nor takes it apart.
+    // Inlined into the driver, which knows the variant, so the enum is neither built nor matched.
     #[inline(always)]
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
@@ -186,7 +188,7 @@ impl Protocol for Raft {
                 Timer::Heartbeat => self.on_heartbeat_due(now, effects),
                 Timer::CheckQuorum => self.on_check_quorum(now, effects),
                 Timer::Transfer => self.on_transfer_timeout(effects),
-                Timer::Reads => self.ask_again(effects),
+                Timer::Reads => self.retry_forwarded_reads(effects),
             },
             Input::Durable(lsn) => self.on_durable(lsn, effects),
             Input::Unreachable(node) => self.on_unreachable(now, node, effects),
@@ -202,8 +204,8 @@ impl Protocol for Raft {
             Role::Follower => self.flush_follower(effects),
             Role::PreCandidate { .. } | Role::Candidate { .. } => {}
         }
-        self.tell_committed(effects);
-        self.tell_leader(effects);
+        self.deliver_committed(effects);
+        self.report_leader(effects);
         self.forward_reads(effects);
         self.log.free_some();
         // A leader needs the exact sizes of uncommitted entries, which have their own limit.
@@ -215,7 +217,7 @@ impl Protocol for Raft {
     }
 
     fn may_rest(&mut self, after: u8) {
-        self.rest_after = Some(after);
+        self.quiesce_after = Some(after);
     }
 
     fn status(&self) -> Status {
@@ -234,7 +236,7 @@ impl Protocol for Raft {
             leader: self.leader,
             last: self.log.last(),
             commit: self.commit,
-            told: self.told,
+            told: self.delivered_index,
             base: self.log.base(),
             log_bytes: self.log.resident_bytes(),
             peers: progress,
@@ -245,8 +247,8 @@ impl Protocol for Raft {
 impl Raft {
     #[inline(never)]
     fn receive(&mut self, now: Time, from: NodeId, message: Message, effects: &mut Effects<Self>) {
-        if self.rest_after.is_some() {
-            self.stir_by_message(now, from, &message, effects);
+        if self.quiesce_after.is_some() {
+            self.unquiesce_on_message(now, from, &message, effects);
         }
         if !self.accepts_term(from, &message, effects) {
             return;
@@ -298,8 +300,8 @@ impl Raft {
 
     #[inline(never)]
     fn request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
-        if self.rest_after.is_some() {
-            self.stir_by_request(now, &request, effects);
+        if self.quiesce_after.is_some() {
+            self.unquiesce_on_request(now, &request, effects);
         }
         match request {
             Request::Propose { token, commands } => self.propose(token, commands, effects),

@@ -23,7 +23,7 @@ const QUIET_ROUNDS: u16 = 20;
 pub(crate) const ROUNDS_MAX: u16 = 12_000;
 /// After this many rounds without progress, the log retained for a transfer is released if the disk
 /// needs space. All groups of a node share one WAL, but the byte bound is per group.
-pub(crate) const ROUNDS_SPARED: u16 = 300;
+pub(crate) const RECLAIM_AFTER_ROUNDS: u16 = 300;
 
 /// The replication state of one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -83,7 +83,7 @@ pub(crate) struct Progress {
     /// The latest heartbeat round that the follower has responded to.
     pub(crate) round: u64,
     /// The latest round in which the follower agreed to quiesce.
-    pub(crate) accepted_rest: u64,
+    pub(crate) accepted_quiesce_round: u64,
     /// An entry to resend although the follower may have it. The response reveals how far the logs
     /// match.
     pub(crate) again: Option<Index>,
@@ -111,7 +111,7 @@ impl Progress {
             stalled_at: None,
             backoff: Backoff::new(1),
             round: 0,
-            accepted_rest: 0,
+            accepted_quiesce_round: 0,
             again: None,
             answered: 0,
             haste: 0,
@@ -236,7 +236,7 @@ impl Progress {
                 // The follower may have crashed after receiving the last byte but before recording
                 // the snapshot. No transfer fails then, and the follower requests nothing. Probing
                 // does not disturb a transfer that is merely stalled.
-                self.probe_anew();
+                self.restart_probe();
             }
             if quiet >= ROUNDS_MAX {
                 self.offered = None;
@@ -324,7 +324,7 @@ impl Progress {
 
     /// Whether the group may quiesce without this follower: it is unresponsive, and has no offered
     /// snapshot whose timeouts need heartbeat rounds.
-    pub(crate) fn is_away(&self) -> bool {
+    pub(crate) fn is_unresponsive(&self) -> bool {
         !self.is_heard() && self.offered.is_none()
     }
 
@@ -365,7 +365,7 @@ impl Progress {
 
     /// Records that `bytes` bytes of a snapshot have arrived, which also shows that the follower is
     /// alive.
-    pub(crate) fn snapshot_moves(&mut self, id: SnapshotId, bytes: u64) {
+    pub(crate) fn record_snapshot_progress(&mut self, id: SnapshotId, bytes: u64) {
         self.active = true;
         if let Some(offered) = &mut self.offered {
             offered.quiet = 0;
@@ -386,12 +386,12 @@ impl Progress {
                 self.offered = None;
             }
         }
-        self.probe_anew();
+        self.restart_probe();
     }
 
     /// Leaves the snapshot state, and probes the follower again after a heartbeat. Without that
     /// delay, a transfer that fails immediately would be retried in a tight loop.
-    pub(crate) fn probe_anew(&mut self) {
+    pub(crate) fn restart_probe(&mut self) {
         if matches!(self.flow, Flow::Snapshot(_)) {
             self.flow = Flow::Probe(true);
             self.stalled_at = None;

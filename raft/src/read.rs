@@ -156,10 +156,10 @@ impl Raft {
             && now < confirmed + shortest * u32::from(percent) / 100
         {
             let why = Early::LeaseHolds;
-            return self.answer_read(reader, commit, why, effects);
+            return self.complete_read(reader, commit, why, effects);
         }
         if planted!(self.config, AnswersUnconfirmed) && matches!(reader, Reader::Peer(..)) {
-            return self.answer_read(reader, commit, Early::QuorumHolds, effects);
+            return self.complete_read(reader, commit, Early::QuorumHolds, effects);
         }
         if planted!(self.config, ReadBeforeOwnCommit) {
             leader.reads.may_serve = true;
@@ -202,11 +202,11 @@ impl Raft {
         let Some(progress) = leader.progress.iter_mut().find(|p| p.peer == from) else {
             return;
         };
-        let (accepts_rest, round) = (rest::is_acceptance(round), rest::number(round));
+        let (accepts_quiescence, round) = (rest::is_acceptance(round), rest::number(round));
         progress.active = true;
         progress.round = progress.round.max(round.min(leader.reads.round));
         self.confirm_rounds(effects);
-        self.on_rest_answer(now, (from, round, accepts_rest), effects);
+        self.on_quiesce_response(now, (from, round, accepts_quiescence), effects);
     }
 
     /// Finds the latest round that a quorum has responded to, and serves all reads waiting for that
@@ -232,11 +232,11 @@ impl Raft {
         leader.reads.confirm(round, commit, &mut ready);
         for (reader, index) in ready {
             // No need to wait for the local disk: committed entries are durable on a quorum.
-            self.answer_read(reader, index, Early::QuorumHolds, effects);
+            self.complete_read(reader, index, Early::QuorumHolds, effects);
         }
     }
 
-    fn answer_read(&self, reader: Reader, index: Index, why: Early, effects: &mut Effects<Self>) {
+    fn complete_read(&self, reader: Reader, index: Index, why: Early, effects: &mut Effects<Self>) {
         match reader {
             Reader::Own(token) => effects.emit_early(Event::ReadReady { token, index }, why),
             Reader::Peer(node, boot, number) => {
@@ -314,14 +314,14 @@ impl Raft {
         }
         self.ask(leader, effects);
         if !waits {
-            self.await_answer(effects);
+            self.await_read_index(effects);
         }
     }
 
     /// Handles a `ReadIndex` timeout by resending the latest request, which covers all pending
     /// reads. After the maximum election timeout, rejects the reads with the leader as hint: the
     /// client may be able to reach the leader even if this node cannot.
-    pub(crate) fn ask_again(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn retry_forwarded_reads(&mut self, effects: &mut Effects<Self>) {
         if self.forwarded.waiting.is_empty() {
             return;
         }
@@ -330,7 +330,7 @@ impl Raft {
         match self.leader {
             Some(leader) if asked_for < *self.config.election_timeout.end() => {
                 self.ask(leader, effects);
-                self.await_answer(effects);
+                self.await_read_index(effects);
             }
             _ => self.reject_forwarded(effects),
         }
@@ -344,14 +344,14 @@ impl Raft {
             boot: self.config.boot(),
             number: self.forwarded.number,
         };
-        if self.since.is_durable() {
+        if self.term_record.is_durable() {
             effects.send_early(leader, question, Early::Authority(self.authority()));
         } else {
             effects.send(leader, question);
         }
     }
 
-    fn await_answer(&self, effects: &mut Effects<Self>) {
+    fn await_read_index(&self, effects: &mut Effects<Self>) {
         effects.set_timer(Timer::Reads, self.config.heartbeat..=self.config.heartbeat);
     }
 

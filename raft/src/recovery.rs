@@ -15,19 +15,19 @@ use consensus_core::{
     log::{Run, Tail},
 };
 
-/// A node while its records are read.
+/// The state of a node during log replay.
 pub(crate) struct Recovery {
     config: Config,
     boot: Boot,
     term: u64,
     vote: Option<NodeId>,
-    since: Lsn,
+    term_record: Lsn,
     newest: Lsn,
     log: Tail,
-    /// The log begins in its middle: what was before has been released, so a snapshot that covers it
-    /// must follow.
+    /// The first entries of the log were released, so a snapshot record that covers them must
+    /// follow.
     provisional: bool,
-    /// The last snapshot that was read, also if the log began after it at that point.
+    /// The last snapshot replayed, even if a gap then separated it from the log.
     snapshot: Option<Box<Manifest>>,
     commit: Index,
     members: Configurations,
@@ -44,7 +44,7 @@ impl Recovery {
             boot,
             term: 0,
             vote: None,
-            since: Lsn::ZERO,
+            term_record: Lsn::ZERO,
             newest: Lsn::ZERO,
             log,
             provisional: false,
@@ -63,11 +63,11 @@ impl Recovery {
                 if term < self.term {
                     return contradiction("its term is older than the one before");
                 }
-                (self.term, self.vote, self.since) = (term, vote, lsn);
+                (self.term, self.vote, self.term_record) = (term, vote, lsn);
                 self.marks.hard_state(lsn);
             }
             Record::Append { run } => {
-                self.begin_in_the_middle(&run);
+                self.restart_after_gap(&run);
                 if run.first() <= self.log.base() {
                     return contradiction("its entries lie before the beginning of the log");
                 }
@@ -80,14 +80,14 @@ impl Recovery {
             }
             Record::Commit { index } => self.commit = self.commit.max(index),
             Record::Snapshot { manifest } => {
-                // The log may lack what the snapshot covers: a follower hears of a commit before its
-                // own disk has the entries.
+                // The log may lack entries that the snapshot covers, because a follower can learn
+                // of a commit before the entries are durable locally.
                 self.commit = self.commit.max(manifest.index);
                 if self.log.epoch(manifest.index) == Some(manifest.epoch) {
                     self.log.compact(manifest.index);
                 } else if manifest.index > self.log.base() {
                     self.log.reset(manifest.index, manifest.epoch);
-                    // Memberships in the entries that are gone no longer count.
+                    // Memberships in the discarded entries no longer count.
                     self.members.truncate(Index::ZERO);
                 }
                 self.snapshot = Some(manifest);
@@ -99,9 +99,9 @@ impl Recovery {
         Ok(())
     }
 
-    /// What a snapshot covers may have been released already while an older record, of a snapshot
-    /// before that even, is still here: the log begins anew after such a gap.
-    fn begin_in_the_middle(&mut self, run: &Run) {
+    /// Restarts the log after a gap. A gap arises when the entries covered by a snapshot were
+    /// released while an older record, possibly of an earlier snapshot, survived.
+    fn restart_after_gap(&mut self, run: &Run) {
         let before = run.first().previous();
         if before > self.log.last() || (self.provisional && before < self.log.base()) {
             self.provisional = before > Index::ZERO;
@@ -136,14 +136,14 @@ impl Recovery {
             config: StaticConfig(IgnoredInEq((self.config, self.boot))),
             term: self.term,
             vote: self.vote,
-            since: Since::new(self.since, self.newest),
+            term_record: Since::new(self.term_record, self.newest),
             commit,
-            told: base,
+            delivered_index: base,
             commit_recorded: commit,
             log: self.log,
             role: Role::Follower,
             leader: None,
-            leader_told: None,
+            reported_leader: None,
             sticky: false,
             heard: false,
             reports: 0,
@@ -153,15 +153,15 @@ impl Recovery {
             members: self.members,
             own_disk: IgnoredInEq(None),
             forwarded: Forwarded::default(),
-            dismissed: false,
+            is_removed: false,
             is_outdated: false,
             blocks_election: false,
             hung: None,
             marks: IgnoredInEq(self.marks),
-            rest_after: None,
-            rests: None,
+            quiesce_after: None,
+            quiesced_round: None,
             #[cfg(feature = "faults")]
-            rests_alone: false,
+            quiesces_without_consent: false,
             #[cfg(feature = "faults")]
             late_restore: None,
         })

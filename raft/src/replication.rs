@@ -69,7 +69,7 @@ impl Raft {
         self.marks.appended(lsn, run.first());
         leader.unsynced.push(lsn, run.last());
         if planted!(self.config, OwnAckBeforeSync) {
-            (leader.own, leader.moved) = (run.last(), true);
+            (leader.persisted_index, leader.match_advanced) = (run.last(), true);
         }
         self.log.append_written(run, lsn);
     }
@@ -198,7 +198,7 @@ impl Raft {
                 // to show it.
                 progress.again = Some(progress.matched);
             }
-            leader.moved |= progress.accepted(matched);
+            leader.match_advanced |= progress.accepted(matched);
         }
     }
 
@@ -216,7 +216,7 @@ impl Raft {
     }
 
     pub(crate) fn on_heartbeat_due(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let offers_rest = self.offers_rest();
+        let offers_quiescence = self.offers_quiescence();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -235,15 +235,15 @@ impl Raft {
             progress.tick(round);
             progress.measure(self.commit, committed);
         }
-        self.send_heartbeats(now, offers_rest, effects);
+        self.send_heartbeats(now, offers_quiescence, effects);
         // A sole voter gets no responses, so confirm the round's reads here.
         self.confirm_rounds(effects);
         effects.set_timer(
             Timer::Heartbeat,
             self.config.heartbeat..=self.config.heartbeat,
         );
-        if offers_rest {
-            self.rest_if_all_accept(effects);
+        if offers_quiescence {
+            self.quiesce_if_all_accept(effects);
         }
     }
 
@@ -251,10 +251,10 @@ impl Raft {
     pub(crate) fn send_heartbeats(
         &mut self,
         now: Time,
-        offers_rest: bool,
+        offers_quiescence: bool,
         effects: &mut Effects<Self>,
     ) {
-        let (term, commit, alone) = (self.term, self.commit, self.is_alone());
+        let (term, commit, alone) = (self.term, self.commit, self.skips_consent());
         let why = Early::Authority(self.authority());
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -262,8 +262,8 @@ impl Raft {
         let round = leader
             .reads
             .begin_round(now, self.config.lease_percent.is_some());
-        leader.rest.heartbeat(round, offers_rest);
-        let round = if offers_rest && !alone {
+        leader.rest.heartbeat(round, offers_quiescence);
+        let round = if offers_quiescence && !alone {
             rest::offer(round)
         } else {
             round
@@ -317,12 +317,12 @@ impl Raft {
             return false;
         }
         self.role = Role::Follower;
-        (self.dismissed, self.is_outdated, self.blocks_election) = (false, false, false);
+        (self.is_removed, self.is_outdated, self.blocks_election) = (false, false, false);
         self.leader = Some(from);
         self.verified = Index::ZERO;
         self.leader_commit = Index::ZERO;
         (self.heard, self.reports) = (true, 0);
-        self.tell_leader(effects);
+        self.report_leader(effects);
         true
     }
 
@@ -423,10 +423,10 @@ impl Raft {
         if !self.hear_leader(from, effects) {
             return;
         }
-        let (offers_rest, round) = (rest::is_offer(round), rest::number(round));
-        let accepts = offers_rest && self.accepts_rest(round, commit);
+        let (offers_quiescence, round) = (rest::is_offer(round), rest::number(round));
+        let accepts = offers_quiescence && self.accepts_quiescence(round, commit);
         if !accepts {
-            self.rest_ends_with(round);
+            self.unquiesce_after_round(round);
         }
         if self.log.epoch(commit) == Some(self.epoch()) {
             // The local entry at `commit` is from this leader's term, so by log matching the logs
@@ -450,7 +450,7 @@ impl Raft {
         } else {
             round
         };
-        self.answer_heartbeat(from, round, effects);
+        self.respond_to_heartbeat(from, round, effects);
     }
 
     #[inline]
@@ -490,10 +490,10 @@ impl Raft {
         if let Some(progress) = self.progress_of(node) {
             // Only probe again. The driver reports a failed transfer separately, and one outage
             // must count as one failure.
-            progress.probe_anew();
+            progress.restart_probe();
         }
-        if self.rest_after.is_some() {
-            self.rest_without(now, node, effects);
+        if self.quiesce_after.is_some() {
+            self.on_peer_unreachable(now, node, effects);
         }
     }
 

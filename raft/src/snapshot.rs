@@ -4,7 +4,7 @@ use crate::{
     membership::Configurations,
     message::Message,
     node::{Raft, Role},
-    progress::{Progress, ROUNDS_MAX, ROUNDS_SPARED},
+    progress::{Progress, RECLAIM_AFTER_ROUNDS, ROUNDS_MAX},
     record::Record,
 };
 use alloc::boxed::Box;
@@ -13,15 +13,16 @@ use consensus_core::{
     contract::replicated_log::{Event, Manifest, SnapshotId},
 };
 
-/// A log this short is always kept for a node that is sent a snapshot.
-const KEPT_ANYWAY: usize = 16 << 20;
+/// A log of up to this many bytes is always retained for a snapshot's receiver.
+const RETAINED_BYTES_MIN: usize = 16 << 20;
 
-/// Reports of bytes that move, one after the other without a message from the leader, that count as contact with it. They
-/// come every 20 ms or so.
+/// Maximum number of consecutive snapshot progress reports that count as contact with the leader.
+/// They arrive about every 20 ms.
 const REPORTS_MAX: u8 = 100;
 
-/// Sends a snapshot to a follower that needs entries no longer in the log, which follows `base`: the one that it may have
-/// a part of, if the log has what comes after that, or else the newest.
+/// Sends a snapshot to a follower that needs entries at or before `base`, which are compacted.
+/// Resumes the previous transfer if the log still has the entries after that snapshot, and
+/// otherwise sends the newest snapshot.
 pub(crate) fn send_snapshot(
     (members, base): (&Configurations, Index),
     progress: &mut Progress,
@@ -50,7 +51,7 @@ pub(crate) fn send_snapshot(
 }
 
 impl Raft {
-    /// This node's own snapshot is whole on its disk: what it covers may leave the log.
+    /// A local snapshot is complete and durable, so the entries that it covers may be compacted.
     pub(crate) fn on_snapshot_taken(
         &mut self,
         mut manifest: Box<Manifest>,
@@ -59,7 +60,7 @@ impl Raft {
         let newest = self.members.snapshot();
         let is_newer = manifest.index > newest.map_or(Index::ZERO, |m| m.index)
             || newest.is_some_and(|newest| manifest.completes(newest));
-        if !is_newer || manifest.index > self.told {
+        if !is_newer || manifest.index > self.delivered_index {
             return;
         }
         let Some(epoch) = self.log.epoch(manifest.index) else {
@@ -69,9 +70,11 @@ impl Raft {
         if self.guesses_membership_at(manifest.index) {
             return;
         }
-        // With another epoch a restart would take the log that follows for one that contradicts the snapshot.
+        // With a wrong epoch, recovery would discard the following entries as conflicting with the
+        // snapshot.
         manifest.epoch = epoch;
-        // The application may not know this membership: it is notified when one is appended.
+        // The application cannot supply this: it learns of memberships when they are appended, not
+        // when they are applied.
         manifest.members = self.members.as_of(manifest.index).clone();
         let lsn = effects.persist(Record::Snapshot {
             manifest: manifest.clone(),
@@ -102,12 +105,12 @@ impl Raft {
         }
     }
 
-    /// Up to where the log may go: `covered`, less what is kept for followers that are a little behind
-    /// and for those that are being sent an older snapshot.
+    /// The last index that may be compacted: `covered`, minus the entries retained for slightly
+    /// lagging followers and for receivers of an older snapshot.
     fn compaction_point(&self, covered: Index) -> Index {
         let mut through = covered;
         if let Role::Leader(leader) = &self.role {
-            // One that is silent may be starting again.
+            // Include silent followers, which may be restarting.
             let behind = leader.progress.iter().map(|p| p.matched).min();
             let mut kept = 0;
             for run in self
@@ -125,8 +128,9 @@ impl Raft {
         self.needed_after(through, ROUNDS_MAX)
     }
 
-    /// What follows a snapshot under way is kept until its receiver has caught up: a follower that takes longer for that
-    /// than this node to take the next one would be sent one after the other.
+    /// Lowers `covered` to retain the entries that follow a snapshot in transfer, until its
+    /// receiver has caught up. Otherwise a follower that is slower than the snapshot interval would
+    /// be sent snapshots forever.
     fn needed_after(&self, covered: Index, rounds: u16) -> Index {
         let Role::Leader(leader) = &self.role else {
             return covered;
@@ -138,7 +142,7 @@ impl Raft {
         let is_kept = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);
             let most = self.config.keep_bytes.saturating_mul(4);
-            *last >= self.log.base() && self.log.bytes() <= most.max(size).max(KEPT_ANYWAY)
+            *last >= self.log.base() && self.log.bytes() <= most.max(size).max(RETAINED_BYTES_MIN)
         };
         needed
             .filter(is_kept)
@@ -146,19 +150,19 @@ impl Raft {
             .fold(covered, Index::min)
     }
 
-    /// The disk asks for room: lets go of entries that a snapshot covers and that were kept only to spare followers that
-    /// are behind a transfer.
+    /// Frees log space: compacts entries that a snapshot covers and that were retained only to
+    /// spare lagging followers a snapshot transfer.
     pub(crate) fn compact_through(&mut self, last: Index) {
         let covered = self.members.snapshot().map_or(Index::ZERO, |m| m.index);
-        let through = self.needed_after(covered.min(last), ROUNDS_SPARED);
+        let through = self.needed_after(covered.min(last), RECLAIM_AFTER_ROUNDS);
         if through > self.log.base() {
             self.log.compact(through);
             self.marks.compacted(self.log.base(), self.log.last());
         }
     }
 
-    /// A leader announces a snapshot. The drivers move its bytes, and while they do, the leader counts
-    /// as heard.
+    /// Handles the leader's announcement of a snapshot. The drivers transfer the bytes, and their
+    /// progress counts as contact with the leader.
     pub(crate) fn on_install_snapshot(
         &mut self,
         from: NodeId,
@@ -166,14 +170,14 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         if self.hear_leader(from, effects) && manifest.index <= self.commit {
-            // It came twice, or the log has caught up meanwhile: that is success.
+            // A duplicate, or the log has caught up in the meantime. Acknowledge it as a success.
             self.verified = self.verified.max(manifest.index);
             self.ack = true;
         }
     }
 
-    /// A leader's snapshot is whole, synced and verified here: the state and, unless it agrees, the log
-    /// begin anew from it [Ongaro14 §5.3]. Uncommitted membership changes in that log no longer count.
+    /// Installs the leader's snapshot, which is complete, durable and verified. A log that does not
+    /// match it is discarded [Ongaro14 §5.3], along with its uncommitted membership changes.
     pub(crate) fn on_snapshot_received(
         &mut self,
         from: NodeId,
@@ -185,8 +189,8 @@ impl Raft {
             return;
         }
         if manifest.index <= self.commit {
-            // The log has caught up meanwhile, and the leader, which may not have heard of that, sends
-            // nothing else until it hears that the snapshot has arrived.
+            // The log has caught up in the meantime. Acknowledge anyway: the leader may not know
+            // that, and sends nothing else until the snapshot is acknowledged.
             self.verified = self.verified.max(manifest.index);
             self.ack = true;
             return;
@@ -202,32 +206,33 @@ impl Raft {
             self.members.truncate(Index::ZERO);
         }
         self.marks.compacted(self.log.base(), self.log.last());
-        (self.commit, self.told) = (manifest.index, manifest.index);
+        (self.commit, self.delivered_index) = (manifest.index, manifest.index);
         self.commit_recorded = manifest.index;
         self.verified = self.verified.max(manifest.index);
         self.ack = true;
         self.members.restored(manifest.clone());
-        // Held, and so is every event behind it: the application never applies the next entry to the
-        // old state.
+        // This event and all later ones wait for the disk, so the application never applies the
+        // next entry to the old state.
         if planted!(self.config, CommitOvertakesSnapshot) {
             #[cfg(feature = "faults")]
             self.late_restore.replace(manifest);
         } else {
             effects.emit(Event::Restore(manifest));
         }
-        self.tell_members(effects);
+        self.report_members(effects);
     }
 
-    /// Bytes of a snapshot moved: the other node is alive.
+    /// Snapshot progress shows that `peer` is alive.
     pub(crate) fn on_snapshot_progress(&mut self, peer: NodeId, id: SnapshotId, bytes: u64) {
         if self.leader == Some(peer) {
-            // A leader that has stepped down still sends what it has begun to send: no node would be elected meanwhile.
+            // Bounded, because a deposed leader finishes its transfer, which would suppress
+            // elections until then.
             if self.reports < REPORTS_MAX {
                 self.reports += 1;
                 self.heard = true;
             }
         } else if let Some(progress) = self.progress_of(peer) {
-            progress.snapshot_moves(id, bytes);
+            progress.record_snapshot_progress(id, bytes);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Leadership transfer [Ongaro14 §3.10]: the leader catches the target up, asks it to stand for
-//! election, and goes on as before if it is not elected within an election timeout.
+//! Leadership transfer [Ongaro14 §3.10]: the leader catches the target up and asks it to campaign.
+//! If the target is not elected within an election timeout, the leader resumes.
 
 use crate::{
     message::Message,
@@ -10,18 +10,18 @@ use consensus_core::{
     Early, Effects, Index, Joint, NodeId, Token, contract::replicated_log::Reason,
 };
 
-/// A transfer under way: no proposals are taken until it ends.
+/// A pending leadership transfer. Proposals are rejected until it ends.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct LeadershipTransfer {
-    /// None once the application no longer waits for it.
+    /// `None` once the application has cancelled the request.
     pub(crate) token: Option<Token>,
     to: NodeId,
-    /// The target has been asked to stand for election.
-    told: bool,
+    /// The target has been asked to campaign.
+    is_asked: bool,
 }
 
-/// The voter that has most of the log, of those that the leader hears.
-fn best_placed<'a>(followers: &'a [Progress], voters: &Joint) -> Option<&'a Progress> {
+/// The responsive voter with the highest match index.
+fn best_transfer_target<'a>(followers: &'a [Progress], voters: &Joint) -> Option<&'a Progress> {
     let heard = followers.iter().filter(|p| p.is_heard());
     heard
         .filter(|p| voters.contains(p.peer))
@@ -48,7 +48,7 @@ impl Raft {
                 let mut voting = leader.progress.iter().filter(|p| voters.contains(p.peer));
                 voting.find(|p| p.peer == to)
             }
-            None => best_placed(&leader.progress, voters),
+            None => best_transfer_target(&leader.progress, voters),
         };
         let Some(target) = target.map(|progress| progress.peer) else {
             return self.reject(Some(token), Reason::Impossible, effects);
@@ -56,17 +56,17 @@ impl Raft {
         leader.transfer = Some(LeadershipTransfer {
             token: Some(token),
             to: target,
-            told: false,
+            is_asked: false,
         });
         let shortest = *self.config.election_timeout.start();
         effects.set_timer(Timer::Transfer, shortest..=shortest);
     }
 
-    /// A leader that was removed asks the voter that has most of the log to stand for election at once, so that
-    /// the group need not wait for an election timeout. If that fails, the timeout starts an election.
-    pub(crate) fn name_transfer_target(&self, effects: &mut Effects<Self>) {
+    /// A removed leader asks the most up-to-date voter to campaign immediately, which saves the
+    /// group an election timeout. If the message is lost, a normal election follows.
+    pub(crate) fn transfer_before_leaving(&self, effects: &mut Effects<Self>) {
         if let Role::Leader(leader) = &self.role
-            && let Some(target) = best_placed(&leader.progress, self.voters())
+            && let Some(target) = best_transfer_target(&leader.progress, self.voters())
         {
             let (term, last) = (self.term, target.matched);
             let why = Early::Authority(self.authority());
@@ -74,8 +74,8 @@ impl Raft {
         }
     }
 
-    /// Once the target has the whole log, the leader asks it to stand for election. From then on no
-    /// lease holds in this term, for the target may be elected at any moment.
+    /// Asks the target to campaign once it has the whole log. It may be elected at any moment from
+    /// then on, so leases are void for the rest of this term.
     pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
         let (term, last) = (self.term, self.log.last());
         let why = Early::Authority(self.authority());
@@ -89,8 +89,8 @@ impl Raft {
             .progress
             .iter()
             .any(|p| p.peer == transfer.to && p.matched == last);
-        if caught_up && !transfer.told {
-            transfer.told = true;
+        if caught_up && !transfer.is_asked {
+            transfer.is_asked = true;
             leader.reads.void_lease();
             effects.send_early(transfer.to, Message::TimeoutNow { term, last }, why);
         }
@@ -105,11 +105,12 @@ impl Raft {
         }
     }
 
-    /// A duplicate or a late message is of an older term and never comes here. A node whose log lacks
-    /// the entry `last` ignores the message, for it would lose the election.
+    /// Campaigns at the leader's request. The term check has already dropped duplicates and late
+    /// messages. A node whose log lacks the entry `last` ignores the request, because it would lose
+    /// the election.
     ///
-    /// A node that has missed its leader and asks for pre-votes, or stood for election in vain, follows
-    /// no leader. It stands for election at once: only the leader of this very term sends this message.
+    /// A pre-candidate or unsuccessful candidate knows no leader, but campaigns too: only the
+    /// leader of the current term sends this message.
     pub(crate) fn on_timeout_now(
         &mut self,
         from: NodeId,

@@ -27,7 +27,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// One cluster at a time: nine processes that elect leaders would only measure the machine.
+/// Runs one cluster at a time, because nine processes would overload the machine and disturb
+/// elections.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -106,7 +107,7 @@ fn a_configuration_store_goes_on_when_each_process_is_killed_in_turn() {
 fn a_lease_ends_when_the_log_says_so_and_takes_its_keys_along() {
     let _alone = alone();
     let store = Processes::start(example("raft", "config_store"), "leases", 3);
-    // Two programs start within it.
+    // Long enough for two programs to start.
     let lease = store.ask(&["grant", "5"]).unwrap();
     store.ask(&["put", "/lock", "mine", &lease]).unwrap();
     let mut watch = store.listen(&["watch", "/lock"]);
@@ -121,7 +122,8 @@ fn a_lease_ends_when_the_log_says_so_and_takes_its_keys_along() {
     assert!(never.contains("not found"), "{never}");
 }
 
-/// The clock cannot count to its end. The command stays in the log, so every start carries it out again.
+/// The lease's expiry overflows the clock. The command stays in the log, so every start applies it
+/// again.
 #[test]
 fn the_longest_lease_ends_no_node_also_after_a_restart() {
     let _alone = alone();
@@ -133,7 +135,7 @@ fn the_longest_lease_ends_no_node_also_after_a_restart() {
     NODES.iter().for_each(|node| store.run(*node));
     assert_eq!(store.ask(&["keep", &lease]), Ok(lease));
     assert!(store.ask(&["get", "/lock"]).unwrap().ends_with(" mine"));
-    // A command that is wrong needs no cluster.
+    // An invalid command is rejected without a cluster.
     NODES.iter().for_each(|node| store.kill(*node));
     let longer = store.ask(&["grant", &u64::MAX.to_string()]).unwrap_err();
     assert!(longer.contains("is no length of a lease"), "{longer}");
@@ -155,7 +157,7 @@ fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_numb
     let _alone = alone();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
     let log = std::env::temp_dir().join(format!("job-queue-{}", std::process::id()));
-    // A run that failed may have left it, and process numbers come again.
+    // A failed run may have left the file, and process IDs are reused.
     let _ = fs::remove_file(&log);
     let done = log.display();
     let kill = format!("echo $JOB $EPOCH >> {done}; [ $(wc -l < {done}) -gt 1 ] || kill -9 $PPID");
@@ -177,12 +179,12 @@ fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_numb
     assert!(NODES.iter().any(|node| queue.has_ended(*node)));
 }
 
-/// A queue of one node that can print nothing, as after its terminal was closed, and whose input never ends. With a file
-/// for its jobs to write.
+/// A single-node queue whose output is closed, as after its terminal was closed, and whose input
+/// never ends. Also returns a file for its jobs to write.
 fn lone_queue(test: &str) -> (Processes, PathBuf) {
     let dir = std::env::temp_dir().join(format!("job-queue-{test}-{}", std::process::id()));
     let log = dir.with_extension("log");
-    // A run that failed may have left it, and process numbers come again.
+    // A failed run may have left the file, and process IDs are reused.
     let _ = fs::remove_file(&log);
     let queue = Processes::new(example("raft", "job_queue"), dir, 1);
     let (reader, writer) = pipe().unwrap();
@@ -223,7 +225,8 @@ fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
     fs::remove_file(&log).unwrap();
 }
 
-/// What was added after the backup is not in the restored state, and its numbers are known to receivers.
+/// Jobs added after the backup are not in the restored state, but receivers have seen their
+/// numbers.
 #[test]
 fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave() {
     let _alone = alone();
@@ -243,7 +246,7 @@ fn break_off(at: SocketAddr, text: &str) {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    // A response is as good as none, or as a reset.
+    // A response, no response and a reset are all fine.
     let _ = stream.read_to_end(&mut Vec::new());
 }
 
@@ -309,7 +312,7 @@ fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
     assert_eq!(until_answered(at[2], "GET", "").0, 404);
     assert_eq!(until_answered(at[2], "POST", "").0, 405);
 
-    // A request that is not whole or not valid changes nothing, and ends no node.
+    // A truncated or invalid request changes nothing, and stops no node.
     assert_eq!(until_answered(at[0], "PUT", "whole").0, 204);
     let half = "x".repeat(2_000);
     break_off(
@@ -336,7 +339,7 @@ fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
     (0..3).for_each(|place| assert!(!store.has_ended(NODES[place])));
 }
 
-/// A service manager stops every node so, at each upgrade.
+/// A service manager stops every node this way at each upgrade.
 #[test]
 fn a_store_that_is_told_to_stop_answers_open_requests_first() {
     let _alone = alone();

@@ -30,7 +30,7 @@ fn resource(event: Event) -> Option<Request> {
     }
 }
 
-/// Runs until nothing is under way. Returns how many transactions have ended.
+/// Runs until no message is in flight. Returns how many transactions have finished.
 fn settle(nodes: &mut Bare<TwoPhase>) -> u64 {
     let mut ended = 0;
     nodes.settle(|_, event| {

@@ -39,7 +39,7 @@ impl Catalogue {
     /// Reads a list of names, or `all`.
     ///
     /// # Errors
-    /// A refusal that names what is not an algorithm, and lists the algorithms.
+    /// A refusal that names the unknown word, and lists the algorithms.
     pub(crate) fn chosen(&self, list: &str) -> anyhow::Result<Vec<&'static str>> {
         chosen(list, &(self.names)())
     }
@@ -66,13 +66,13 @@ impl Catalogue {
         }
     }
 
-    /// An algorithm's contract; for a baseline a contract that does not matter.
+    /// An algorithm's contract; arbitrary for a baseline.
     pub(crate) fn contract(&self, name: &str) -> Contract {
         (self.contract)(name)
     }
 
-    /// How many of so many members an algorithm needs; all of them if the options do not fit that
-    /// many. For a baseline a number that does not matter.
+    /// How many of `members` nodes an algorithm needs; all of them if the options are invalid for
+    /// that size. Arbitrary for a baseline.
     pub(crate) fn needed(&self, name: &str, options: &Options, members: u16) -> usize {
         (self.needed)(name, options, members).unwrap_or(members.into())
     }
@@ -80,7 +80,7 @@ impl Catalogue {
     /// A record of an algorithm's log, as readable text.
     ///
     /// # Errors
-    /// When the bytes are no such record.
+    /// If the bytes are not a record of that algorithm.
     pub(crate) fn record(&self, name: &str, bytes: Bytes) -> anyhow::Result<String> {
         (self.record)(name, bytes)
     }
@@ -140,7 +140,7 @@ fn record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String> {
 /// Reads a list of some of `names`, or `all`.
 ///
 /// # Errors
-/// A refusal that names what is not an algorithm, and lists the algorithms.
+/// A refusal that names the unknown word, and lists the algorithms.
 pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&'static str>> {
     if list.trim().eq_ignore_ascii_case("all") {
         return Ok(names.to_vec());
@@ -150,7 +150,7 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
         match known(word, names) {
             Some(name) if chosen.contains(&name) => {
                 return Err(refusal(format!(
-                    "invalid --algorithm '{list}': {name} stands there twice"
+                    "invalid --algorithm '{list}': {name} is listed twice"
                 )));
             }
             Some(name) => chosen.push(name),
@@ -166,7 +166,8 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
     Ok(chosen)
 }
 
-/// Those of the `chosen` algorithms for which `fits` holds, as `rule` says. If the `list` of them was `all`, others are left out.
+/// The `chosen` algorithms for which `fits` holds. `rule` states that condition for the error
+/// message. If `list` was `all`, the others are skipped.
 ///
 /// # Errors
 /// A refusal when an algorithm that was named does not fit.

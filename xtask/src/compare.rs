@@ -1,4 +1,4 @@
-//! `cargo xtask compare`: two report folders side by side.
+//! `cargo xtask compare`: two report directories side by side.
 
 use crate::{
     exit_status::{DONE, FAILED, refusal, refused},
@@ -12,7 +12,7 @@ use bench::report::{
 };
 use std::collections::BTreeSet;
 
-/// The command.
+/// Runs `compare`.
 pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     let first = Report::read(&flags.first).map_err(refused)?;
     let second = Report::read(&flags.second).map_err(refused)?;
@@ -28,11 +28,11 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         Some(_) => Comparison::spoilt(&first, &second),
         None => Vec::new(),
     };
-    // A run that has become invalid leaves nothing to compare either, and that is a result.
+    // A run that has become invalid also leaves nothing to compare, but that is a result.
     if comparison.is_empty() && spoilt.is_empty() {
         return Err(refusal(format!(
             "nothing was compared: the reports have no valid run of the same algorithm under the same conditions \
-             in common; {} has {}, {} has {}; `cargo xtask report A B --into FOLDER` shows runs with different \
+             in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
              settings in one report",
             flags.first.display(),
             content(&first),
@@ -60,8 +60,8 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     Ok(status)
 }
 
-/// Names the conditions that differ besides those that the comparison tells apart: a difference in the figures may come
-/// from them.
+/// Warns about differences in flags and environment that the comparison does not account for, and
+/// that may explain the figures.
 fn warn(first: &Report, second: &Report) {
     let (old, new) = (&first.command, &second.command);
     let flags = different_flags(old, new);
@@ -81,7 +81,7 @@ fn warn(first: &Report, second: &Report) {
     }
 }
 
-/// These change nothing that is measured.
+/// Flags that do not affect the measurements.
 const HARMLESS: [&str; 4] = ["--out", "--seed", "--json", "--history"];
 
 /// The flags that only one of two commands has, or that have other values there.

@@ -12,12 +12,12 @@
 //! #     }
 //! # }
 //! fn main() -> std::process::ExitCode {
-//!     xtask::run::<WithMine>() // which says what it knows: `bench::algorithms::Registry`
+//!     xtask::run::<WithMine>() // `WithMine` implements `bench::algorithms::Registry`
 //! }
 //! ```
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
-// They panic when no program reads: see `output`.
+// The print macros panic on a closed pipe; see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod algorithms;
@@ -51,8 +51,8 @@ pub fn run_shipped() -> ExitCode {
     run::<bench::algorithms::Shipped>()
 }
 
-/// Carries out the command line, with the algorithms of `R`. Worked examples and published tables are those
-/// of this repository.
+/// Runs the command line with the algorithms of `R`. Scenarios and published tables always use this
+/// repository's algorithms.
 #[must_use]
 pub fn run<R: Registry>() -> ExitCode {
     program::embed("cargo xtask", &harness::Benchmarks);

@@ -51,7 +51,7 @@ pub(crate) enum Opening {
     Seed { algorithm: String, words: String },
 }
 
-/// The command.
+/// Runs `playground`.
 pub(crate) fn run(flags: &PlaygroundFlags) -> anyhow::Result<u8> {
     let usual = || target().join("playground.html");
     let file = flags.file.clone().unwrap_or_else(usual);
@@ -63,8 +63,8 @@ pub(crate) fn run(flags: &PlaygroundFlags) -> anyhow::Result<u8> {
 pub(crate) fn write(file: &Path, opening: &Opening) -> anyhow::Result<()> {
     let page = page(&root(), opening)?;
     let cannot = || format!("cannot write {}", file.display());
-    if let Some(folder) = file.parent() {
-        fs::create_dir_all(folder)
+    if let Some(directory) = file.parent() {
+        fs::create_dir_all(directory)
             .with_context(cannot)
             .map_err(refused)?;
     }
@@ -80,9 +80,9 @@ pub(crate) fn write(file: &Path, opening: &Opening) -> anyhow::Result<()> {
 
 /// The page as one text.
 fn page(root: &Path, opening: &Opening) -> anyhow::Result<String> {
-    let folder = root.join("xtask/playground/page");
+    let directory = root.join("xtask/playground/page");
     let part = |name: &str| {
-        let file = folder.join(name);
+        let file = directory.join(name);
         let text = fs::read_to_string(&file);
         text.with_context(|| format!("cannot read {}", file.display()))
             .map_err(refused)
@@ -116,7 +116,7 @@ fn assemble(frame: &str, parts: &[(&str, String)]) -> String {
     page
 }
 
-/// JSON that can be embedded in a page: it never ends the element around it.
+/// JSON that is safe to embed in a page: it cannot close the enclosing element.
 fn json(value: &impl Serialize) -> anyhow::Result<String> {
     Ok(serde_json::to_string(value)?.replace('<', "\\u003c"))
 }
@@ -131,18 +131,18 @@ fn compressed(program: &[u8]) -> anyhow::Result<Vec<u8>> {
 fn program(root: &Path) -> anyhow::Result<PathBuf> {
     if !has_target() {
         return Err(refusal(format!(
-            "this Rust toolchain compiles nothing for browsers yet; `rustup target add {TARGET}` adds what is missing"
+            "this Rust toolchain has no WebAssembly target; run `rustup target add {TARGET}`"
         )));
     }
-    let folder = target().join("playground");
-    make(&folder)?;
+    let directory = target().join("playground");
+    make(&directory)?;
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
         .args(["build", "--release", "--locked", "--target", TARGET])
         .arg("--manifest-path")
         .arg(root.join("xtask/playground/Cargo.toml"))
         .arg("--target-dir")
-        .arg(&folder)
+        .arg(&directory)
         .stdout(Stdio::null());
     // Variables that make the workspace build faster would double the size of the page.
     for setting in ["LTO", "CODEGEN_UNITS", "DEBUG", "OPT_LEVEL"] {
@@ -154,10 +154,10 @@ fn program(root: &Path) -> anyhow::Result<PathBuf> {
         .map_err(refused)?;
     if !status.success() {
         return Err(refusal(
-            "the algorithms cannot be compiled for the browser; cargo has said why",
+            "the algorithms cannot be compiled for the browser; see cargo's errors above",
         ));
     }
-    Ok(folder.join(TARGET).join("release/playground.wasm"))
+    Ok(directory.join(TARGET).join("release/playground.wasm"))
 }
 
 /// Whether the toolchain has the standard library for WebAssembly.
@@ -167,8 +167,8 @@ fn has_target() -> bool {
         .args(["--print", "target-libdir", "--target", TARGET])
         .output();
     asked.is_ok_and(|answer| {
-        let folder = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
-        answer.status.success() && Path::new(&folder).is_dir()
+        let directory = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
+        answer.status.success() && Path::new(&directory).is_dir()
     })
 }
 

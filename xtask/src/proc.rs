@@ -11,10 +11,10 @@ const OPEN_FILES: u64 = 10_240;
 /// Resources that a process has used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Usage {
-    /// Processor time in user and kernel mode, threads that have ended included. Its resolution is the
-    /// kernel's clock tick, mostly 10 ms.
+    /// CPU time in user and kernel mode, including threads that have exited. Its resolution is the
+    /// kernel's clock tick, usually 10 ms.
     pub(crate) cpu: Duration,
-    /// The most memory that was resident at once, in bytes. `None` if the system does not report it.
+    /// Peak resident memory in bytes. `None` if the system does not report it.
     pub(crate) rss_bytes_max: Option<u64>,
 }
 
@@ -36,13 +36,13 @@ pub(crate) async fn usage(pid: u32) -> io::Result<Usage> {
     parsed(&stat, &status)
 }
 
-/// Processor time that each thread of a process has used so far, by the thread's number: precise enough for one that
-/// hardly runs.
+/// The CPU time of each thread of a process, by thread ID. Precise enough for a nearly idle
+/// process.
 ///
 /// # Errors
-/// When there is no such process, or the kernel keeps no such account.
+/// If there is no such process, or the kernel has no per-thread accounting.
 pub(crate) fn threads(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "/proc is of another form");
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
     let mut used = SortedMap::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?;
@@ -63,7 +63,7 @@ pub(crate) fn threads(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
 /// # Errors
 /// When the files have another format.
 pub(crate) fn parsed(stat: &str, status: &str) -> io::Result<Usage> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "/proc is of another form");
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
     let ticks = cpu_ticks(stat).ok_or_else(malformed)?;
     Ok(Usage {
         cpu: Duration::from_nanos(ticks * 1_000_000_000 / rustix::param::clock_ticks_per_second()),

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The command.
+/// Runs `report`.
 pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
     if flags.table {
         crate::output::show!("{}", cost::markdown::<R>().map_err(refusal)?);
@@ -27,14 +27,14 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
     }
     let [directory] = &flags.directories[..] else {
         return Err(refusal(
-            "several reports: `--into FOLDER` joins them in a new one, `compare A B` compares two",
+            "several reports: `--into DIR` joins them in a new one, `compare A B` compares two",
         ));
     };
     if fs::metadata(directory).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         let report = Report::read(directory).map_err(refused)?;
         crate::output::show!("{}", table::render(&report));
         crate::output::eshowln!(
-            "nothing was written: {} is no file; `--into FOLDER` writes a report there",
+            "nothing was written: {} is not a regular file; `--into DIR` writes a report there",
             directory.display()
         );
         return Ok(DONE);
@@ -43,7 +43,7 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
     show(&report, directory, flags.svg)
 }
 
-/// Shows a report whose page was written, and draws it if asked to.
+/// Prints a report whose page has been written, and writes its charts if `draws`.
 fn show(report: &Report, directory: &Path, draws: bool) -> anyhow::Result<u8> {
     crate::output::show!("{}", table::render(report));
     crate::output::eshowln!("wrote {}", Report::page(directory).display());
@@ -73,22 +73,23 @@ fn join(sources: &[PathBuf], into: &Path, mixed: bool) -> anyhow::Result<Report>
     for (number, source) in (2..).zip(others) {
         let report = Report::read(source).map_err(refused)?;
         joined.join(report, number, mixed).map_err(|error| {
-            let way_out = match error {
-                JoinError::Conditions(_) => "; `--mixed` joins them all the same",
+            let remedy = match error {
+                JoinError::Conditions(_) => "; `--mixed` joins them anyway",
                 _ => "",
             };
             let (first, source) = (first.display(), source.display());
-            refusal(format!("{first} and {source}: {error}{way_out}"))
+            refusal(format!("{first} and {source}: {error}{remedy}"))
         })?;
     }
     joined.write(into).map_err(refused)?;
     Ok(joined)
 }
 
-/// Whether a report is the one of this folder.
-fn is_in(report: &Path, folder: &Path) -> bool {
-    let (Ok(report), Ok(folder)) = (fs::canonicalize(report), fs::canonicalize(folder)) else {
+/// Whether `report` is this directory or its `report.json`.
+fn is_in(report: &Path, directory: &Path) -> bool {
+    let (Ok(report), Ok(directory)) = (fs::canonicalize(report), fs::canonicalize(directory))
+    else {
         return false;
     };
-    report == folder || report == folder.join("report.json")
+    report == directory || report == directory.join("report.json")
 }

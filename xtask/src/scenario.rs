@@ -24,7 +24,7 @@ use std::{
 };
 
 /// An algorithm that can run scenarios.
-trait Played: Algorithm {
+trait Playable: Algorithm {
     /// The scenario vocabulary of its contract.
     type Words: Words<Self>;
     /// Sets an option by the name that the `nodes` step uses.
@@ -33,11 +33,11 @@ trait Played: Algorithm {
 
 macro_rules! played {
     ($($algorithm:ty, $options:ty, $words:ty;)*) => {
-        $(impl Played for $algorithm {
+        $(impl Playable for $algorithm {
             type Words = $words;
             fn set(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String> {
                 if name == "planted" {
-                    return Err("planted bugs run in the playground's page alone".to_owned());
+                    return Err("planted bugs run only in the playground".to_owned());
                 }
                 <$options>::set(options, name, value)
             }
@@ -66,7 +66,7 @@ struct Stage {
 }
 
 impl Stage {
-    const fn of<P: Played>() -> Self {
+    const fn of<P: Playable>() -> Self {
         Self {
             name: P::NAME,
             play: |text| play_with::<P, P::Words>(text, &P::set),
@@ -285,9 +285,11 @@ fn stages(path: &Path, script: &str) -> Vec<Stage> {
         let stage = |name| STAGES.iter().find(|stage| stage.name == name).copied();
         Some(names.split(' ').filter_map(stage).collect())
     });
-    let folders = path.parent().filter(|folder| folder.ends_with("testdata"));
-    let of_crate = folders.and_then(|folder| {
-        let name = folder.parent()?.file_name()?;
+    let directories = path
+        .parent()
+        .filter(|directory| directory.ends_with("testdata"));
+    let of_crate = directories.and_then(|directory| {
+        let name = directory.parent()?.file_name()?;
         let stage = STAGES.iter().find(|stage| name == stage.name)?;
         Some(vec![*stage])
     });
@@ -344,11 +346,11 @@ fn choose<'a>(all: &'a [Scenario], name: &str) -> anyhow::Result<Vec<&'a Scenari
 /// All scenarios in the source tree, by directory and then by name.
 fn find(root: &Path) -> anyhow::Result<Vec<Scenario>> {
     let mut found = Vec::new();
-    let folders = STAGES
+    let directories = STAGES
         .iter()
         .map(|stage| root.join(stage.name).join("testdata"));
-    for folder in folders.chain([root.join(STORIES)]) {
-        for file in files(&folder).map_err(refused)? {
+    for directory in directories.chain([root.join(STORIES)]) {
+        for file in files(&directory).map_err(refused)? {
             found.extend(scenarios(&file)?);
         }
     }
@@ -362,11 +364,11 @@ pub(crate) fn stories(root: &Path) -> anyhow::Result<Vec<Opening>> {
     files.into_iter().map(told).collect()
 }
 
-fn files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder).with_context(|| {
+fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).with_context(|| {
         format!(
             "cannot read {}; run inside the source tree",
-            folder.display()
+            directory.display()
         )
     })?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));

@@ -43,11 +43,11 @@ fn with_costs(mut cluster: impl FnMut() -> Output) -> Output {
     cluster()
 }
 
-/// A temporary folder for one test, removed when dropped. It is not beside the build, whose path may have blanks and
-/// letters that a file for `--hosts` and the tests' command lines cannot have.
-struct Folder(PathBuf);
+/// A temporary directory for one test, removed when dropped. It is not beside the build, whose path
+/// may have blanks and letters that a file for `--hosts` and the tests' command lines cannot have.
+struct TestDir(PathBuf);
 
-impl Folder {
+impl TestDir {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("xtask-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
@@ -76,7 +76,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -86,15 +86,16 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("it is text")
 }
 
-/// Command lines of the nodes that a process has started: each contains a folder with that process's id.
+/// Command lines of the nodes that a process has started: each contains a directory with that
+/// process's id.
 fn nodes_of(parent: u32) -> Vec<String> {
     let entries = fs::read_dir("/proc").expect("this is Linux");
     let lines = entries.flatten().filter_map(|entry| {
         let bytes = fs::read(entry.path().join("cmdline")).ok()?;
         Some(String::from_utf8_lossy(&bytes).replace('\0', " "))
     });
-    let folder = format!("-{parent}-0/node-");
-    lines.filter(|line| line.contains(&folder)).collect()
+    let directory = format!("-{parent}-0/node-");
+    lines.filter(|line| line.contains(&directory)).collect()
 }
 
 /// Waits until a condition holds.
@@ -102,14 +103,14 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     while !holds() {
         assert!(Instant::now() < until, "{what}");
-        // Leaves the processor to what is waited for.
+        // Yield the CPU to the awaited process.
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
 #[test]
 fn what_cannot_be_done_is_one_line_and_status_2() {
-    let empty = Folder::new("empty");
+    let empty = TestDir::new("empty");
     for words in [
         &["cluster", "--nodes", "0"][..],
         &["cluster", "--algorithm", "viewstamped"],
@@ -187,8 +188,8 @@ fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
 
 #[test]
 fn certificates_are_made_once_and_a_key_that_others_read_is_refused() {
-    let folder = Folder::new("certs");
-    let made = xtask(&["certs", folder.text(), "--nodes", "2"]);
+    let directory = TestDir::new("certs");
+    let made = xtask(&["certs", directory.text(), "--nodes", "2"]);
     assert!(made.status.success(), "{}", text(&made.stderr));
     for name in [
         "ca.pem",
@@ -197,11 +198,11 @@ fn certificates_are_made_once_and_a_key_that_others_read_is_refused() {
         "client.pem",
         "operator.key",
     ] {
-        assert!(folder.0.join(name).exists(), "{name}");
+        assert!(directory.0.join(name).exists(), "{name}");
     }
-    assert_eq!(xtask(&["certs", folder.text()]).status.code(), Some(2));
+    assert_eq!(xtask(&["certs", directory.text()]).status.code(), Some(2));
 
-    let config = folder.0.join("node.toml");
+    let config = directory.0.join("node.toml");
     let written = r#"
 algorithm = "raft"
 node = 1
@@ -217,15 +218,15 @@ address = "127.0.0.1:1"
 "#;
     fs::write(&config, written).expect("the folder is ours");
     let config = config.to_str().expect("the path is text");
-    // The folder is not formatted: a node that lost its disk must not start as if it were new.
+    // The directory is not formatted: a node that lost its disk must not start as if it were new.
     let unformatted = xtask(&["node", "--config", config]);
     assert_eq!(unformatted.status.code(), Some(2));
     let formatted = xtask(&["node", "--config", config, "--format"]);
     assert!(formatted.status.success(), "{}", text(&formatted.stderr));
-    let whole = xtask(&["wal", folder.0.join("data").to_str().expect("text")]);
+    let whole = xtask(&["wal", directory.0.join("data").to_str().expect("text")]);
     assert!(whole.status.success(), "{}", text(&whole.stderr));
 
-    let key = folder.0.join("node-1.key");
+    let key = directory.0.join("node-1.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
     let exposed = xtask(&["node", "--config", config]);
     assert_eq!(exposed.status.code(), Some(2));
@@ -316,8 +317,8 @@ fn a_seed_replays_to_the_same_trace() {
 
 #[test]
 fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
-    let folder = Folder::new("compared");
-    let drawing = folder.0.join("story.svg");
+    let directory = TestDir::new("compared");
+    let drawing = directory.0.join("story.svg");
     let story = "story_6_the_coordinator_dies";
     let output = xtask(&["scenario", story, "--svg", drawing.to_str().expect("text")]);
     let (shown, said) = (text(&output.stdout), text(&output.stderr));
@@ -329,7 +330,7 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
             .expect(algorithm);
         let (steps, _) = played.split_once("> restart a").expect("it comes back");
         assert_eq!(steps.contains("> expect locked b T"), lock, "{steps}");
-        let file = folder.0.join(format!("story-{algorithm}.svg"));
+        let file = directory.0.join(format!("story-{algorithm}.svg"));
         let svg = fs::read_to_string(file).expect("it was drawn");
         assert!(svg.starts_with("<svg"), "{svg}");
     }
@@ -339,8 +340,8 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
 /// The drawing beside the trace would be that of another run.
 #[test]
 fn a_scenario_that_fails_is_not_drawn_and_says_so() {
-    let folder = Folder::new("undrawn");
-    let [story, drawing] = ["mine.txt", "mine.svg"].map(|name| folder.0.join(name));
+    let directory = TestDir::new("undrawn");
+    let [story, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.0.join(name));
     let play = |expected: &str| {
         let nodes = "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
         let text = format!("{nodes}begin a T b c\npass 100ms\nexpect outcome T {expected}\n");
@@ -363,13 +364,13 @@ fn a_scenario_that_fails_is_not_drawn_and_says_so() {
 /// Nodes, clients, a fault, the checker and the report, end to end.
 #[test]
 fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
-    let folder = Folder::new("cluster");
+    let directory = TestDir::new("cluster");
     let line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
                 --read-ratio 0.3 --seed 7 --fault kill:3@500ms+500ms --json --out";
     let mut pid = 0;
     let output = with_costs(|| {
         let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-            .args(line.split_whitespace().chain([folder.text()]))
+            .args(line.split_whitespace().chain([directory.text()]))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -396,22 +397,22 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     assert!(run["rss_bytes_max"].as_u64() > Some(0));
     let names: Vec<_> = json["runs"].as_array().expect("a list").iter().collect();
     assert!(names.iter().any(|run| run["algorithm"] == "echo"));
-    assert!(folder.0.join("report.html").exists());
+    assert!(directory.0.join("report.html").exists());
 
-    let rebuilt = xtask(&["report", folder.text()]);
+    let rebuilt = xtask(&["report", directory.text()]);
     assert!(rebuilt.status.success(), "{}", text(&rebuilt.stderr));
     assert_eq!(nodes_of(pid), Vec::<String>::new());
 }
 
-/// The nodes end however the command ends: here it is killed, which it cannot handle.
+/// The nodes exit however the command does. Here it gets SIGKILL, which it cannot handle.
 #[test]
 fn a_killed_command_leaves_no_process_behind() {
-    let folder = Folder::new("killed");
+    let directory = TestDir::new("killed");
     let line = "cluster --algorithm paxos --duration 600 --clients 1 --out";
     let mut running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line.split_whitespace().chain([folder.text()]))
-        // A killed command leaves the nodes' files, which go with this folder.
-        .env("CARGO_TARGET_DIR", folder.text())
+        .args(line.split_whitespace().chain([directory.text()]))
+        // A killed command leaves the nodes' files, which go with this directory.
+        .env("CARGO_TARGET_DIR", directory.text())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
@@ -421,15 +422,15 @@ fn a_killed_command_leaves_no_process_behind() {
     running.kill().expect("it runs");
     running.wait().expect("it ends");
     eventually("they end", || nodes_of(pid).is_empty());
-    let left = folder.0.join("cluster").join(format!("paxos-{pid}-0"));
+    let left = directory.0.join("cluster").join(format!("paxos-{pid}-0"));
     assert!(left.exists(), "the nodes' files are elsewhere");
 }
 
 /// As by a build during the measurement: nodes that start later are of the same version.
 #[test]
 fn a_cluster_goes_on_when_its_program_is_replaced() {
-    let folder = Folder::new("replaced");
-    let program = folder.0.join("measured");
+    let directory = TestDir::new("replaced");
+    let program = directory.0.join("measured");
     // Not by this process: while it writes a program, a child of another test may hold the file open.
     let copied = Command::new("cp")
         .args([env!("CARGO_BIN_EXE_xtask").as_ref(), program.as_os_str()])
@@ -438,7 +439,7 @@ fn a_cluster_goes_on_when_its_program_is_replaced() {
     let line = "cluster --algorithm paxos --duration 1 --warmup 0 --clients 2 --keys 10 \
                 --fault kill:3@200ms+200ms --out";
     let running = Command::new(&program)
-        .args(line.split_whitespace().chain([folder.text()]))
+        .args(line.split_whitespace().chain([directory.text()]))
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
@@ -460,9 +461,9 @@ fn a_cluster_goes_on_when_its_program_is_replaced() {
 
 #[test]
 fn a_source_that_cannot_be_written_is_refused_with_the_way_out() {
-    let folder = Folder::new("read-only");
+    let directory = TestDir::new("read-only");
     let output = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(["cluster", "--out", folder.text()])
+        .args(["cluster", "--out", directory.text()])
         .env("CARGO_TARGET_DIR", "/proc/self/status")
         .output()
         .expect("it can be run");
@@ -475,7 +476,7 @@ fn a_source_that_cannot_be_written_is_refused_with_the_way_out() {
 
 #[test]
 fn compare_fails_for_what_is_worse_and_for_nothing_else() {
-    let folder = Folder::new("compare");
+    let directory = TestDir::new("compare");
     let sample = include_str!("../../bench/testdata/report.json");
     let mut report: serde_json::Value = serde_json::from_str(sample).expect("it is JSON");
     let run = report["runs"][0].clone();
@@ -489,7 +490,7 @@ fn compare_fails_for_what_is_worse_and_for_nothing_else() {
             run
         });
         report["runs"] = runs.collect();
-        let path = folder.0.join(name);
+        let path = directory.0.join(name);
         fs::create_dir_all(&path).expect("the folder is ours");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
@@ -509,19 +510,19 @@ fn compare_fails_for_what_is_worse_and_for_nothing_else() {
 /// nodes killed and restarted, and nothing is left behind.
 #[test]
 fn nodes_run_on_named_hosts_and_leave_nothing_there() {
-    let folder = Folder::new("hosts");
-    let ssh = folder.ssh(
+    let directory = TestDir::new("hosts");
+    let ssh = directory.ssh(
         "case $1 in nowhere) echo 'no route to nowhere' >&2; exit 255;; \
          noexec) PATH=${0%/*}/noexec:$PATH;; esac\nexec sh -c \"$2\"",
     );
     // Leaves files as they are: not executable.
-    let chmod = folder.0.join("noexec/chmod");
-    fs::create_dir(folder.0.join("noexec")).expect("the folder is ours");
+    let chmod = directory.0.join("noexec/chmod");
+    fs::create_dir(directory.0.join("noexec")).expect("the folder is ours");
     fs::write(&chmod, "#!/bin/sh\n").expect("the folder is ours");
     fs::set_permissions(&chmod, fs::Permissions::from_mode(0o700)).expect("it is ours");
-    let (far, program) = (folder.0.join("far"), folder.program());
+    let (far, program) = (directory.0.join("far"), directory.program());
     let hosts = |name: &str, text: &str| {
-        let file = folder.0.join(name);
+        let file = directory.0.join(name);
         fs::write(&file, text).expect("the folder is ours");
         file.to_str().expect("the path is text").to_owned()
     };
@@ -533,7 +534,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 4 --json \
                 --fault kill:leader@300ms+200ms --hosts";
     let words: Vec<&str> = line.split_whitespace().collect();
-    let out = folder.0.join("report");
+    let out = directory.0.join("report");
     let more = ["--ssh", ssh.to_str().expect("text"), "--out"];
     let more = more.into_iter().chain([out.to_str().expect("text")]);
     let run = |file: &str| {

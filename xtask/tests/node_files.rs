@@ -1,4 +1,4 @@
-//! A node's files as an operator handles them: configuration, data folder, certificates.
+//! A node's files as an operator handles them: configuration, data directory, certificates.
 #![allow(clippy::unwrap_used)]
 
 #[path = "support/program.rs"]
@@ -30,7 +30,8 @@ fn until(node: &mut Child, what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// A folder with certificates and a configuration for each of three nodes. It is removed when the test ends.
+/// A directory with certificates and a configuration for each of three nodes. It is removed when
+/// the test ends.
 struct Cluster(PathBuf);
 
 impl Drop for Cluster {
@@ -100,7 +101,7 @@ fn a_disk_is_made_once_in_a_nodes_life() {
         config.starts_with(&format!("disk = \"{disk}\"\n")),
         "{config}"
     );
-    // The help text says: if it has not been formatted yet.
+    // As the help text says, formatting twice is harmless.
     assert!(cluster.done(&format).contains("already"));
     assert_eq!(fs::read_to_string(cluster.file("3.toml")).unwrap(), config);
 
@@ -164,8 +165,8 @@ fn a_check_names_every_problem_and_changes_nothing() {
     drop(taken);
 }
 
-/// The entry of a founder stays when the group has removed it, and another node may have its address by then. Where members are
-/// fixed it is a slip.
+/// A removed initial member keeps its entry, and another node may have its address by then. With
+/// fixed members a shared address is a mistake.
 #[test]
 fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start() {
     let cluster = Cluster::new("shared-address");
@@ -249,7 +250,7 @@ fn a_start_that_cannot_succeed_is_not_counted() {
 }
 
 #[test]
-fn certificates_are_renewed_in_place_and_their_folder_is_private() {
+fn certificates_are_renewed_in_place_and_their_directory_is_private() {
     let cluster = Cluster::new("renew");
     let mode = fs::metadata(cluster.file("certs"))
         .unwrap()
@@ -283,7 +284,7 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
     }
 }
 
-/// A folder named with a slash, and `| head -1`: neither keeps the command from its work.
+/// A directory named with a slash, and `| head -1`: neither keeps the command from its work.
 #[test]
 fn a_cluster_is_founded_whoever_reads_the_output() {
     let cluster = Cluster::new("found-unread");
@@ -341,9 +342,9 @@ fn an_algorithm_is_founded_by_its_usual_name() {
     assert!(config.contains("algorithm = \"multipaxos\"\n"), "{config}");
 }
 
-/// It would write on into the folder that was moved, while the group counts on another disk.
+/// It would write on into the directory that was moved, while the group counts on another disk.
 #[test]
-fn the_folder_of_a_node_that_runs_is_not_replaced() {
+fn the_directory_of_a_node_that_runs_is_not_replaced() {
     let cluster = Cluster::new("rejoin-running");
     cluster.done(&["node", "--config", "1.toml", "--format"]);
     let mut node = Command::new(program());
@@ -365,7 +366,7 @@ fn the_folder_of_a_node_that_runs_is_not_replaced() {
 fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
     let cluster = Cluster::new("rejoin-unwritable");
     cluster.done(&["node", "--config", "1.toml", "--format"]);
-    // Nothing can be written in place of a folder.
+    // Nothing can be written in place of a directory.
     fs::create_dir(cluster.file("1.toml.new")).unwrap();
     let said = cluster.refused(&["node", "--config", "1.toml", "--rejoin", "certs"]);
     assert!(said.contains("cannot write 1.toml"), "{said}");
@@ -400,7 +401,7 @@ fn a_new_node_among_the_founders_is_refused_by_the_check_and_by_the_start() {
 #[test]
 fn certificates_that_could_not_all_be_written_are_made_again() {
     let cluster = Cluster::new("certs-cut-off");
-    // Nothing can be written in place of a folder.
+    // Nothing can be written in place of a directory.
     fs::create_dir_all(cluster.file("new/node-2.pem")).unwrap();
     let said = cluster.refused(&["certs", "new"]);
     assert!(said.contains("node-2.pem"), "{said}");
@@ -426,7 +427,7 @@ fn certificates_of_another_cluster_replace_no_file() {
     assert!(said.contains("--renew"), "{said}");
     assert!(all() == before, "the files are the same");
 
-    // A folder of the user's own, whatever its name.
+    // A directory of the user's own, whatever its name.
     fs::create_dir_all(cluster.file("new/unfinished/mine")).unwrap();
     cluster.done(&["certs", "new"]);
     assert!(cluster.file("new/unfinished/mine").exists());
@@ -451,7 +452,7 @@ fn certificates_whose_making_was_cut_off_are_made_again() {
 
 /// The operator has mixed up the files of two clusters.
 #[test]
-fn a_start_with_another_clusters_files_changes_nothing_in_the_folder() {
+fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     let cluster = Cluster::new("other-cluster");
     let at: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let at = at.join(",");
@@ -479,7 +480,7 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_folder() {
 
 /// Afterwards the node could neither start nor be readmitted.
 #[test]
-fn a_rejoin_that_no_group_can_grant_leaves_the_folder_in_its_place() {
+fn a_rejoin_that_no_group_can_grant_leaves_the_directory_in_its_place() {
     let cluster = Cluster::new("rejoin-fixed");
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -526,12 +527,12 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
     fs::remove_dir_all(cluster.file("data-1")).unwrap();
     for command in [&checked, &formatted] {
         let said = cluster.refused(command);
-        assert!(said.contains("put the old folder back"), "{said}");
+        assert!(said.contains("restore the old data directory"), "{said}");
         assert!(!said.contains("rejoin"), "{said}");
     }
 }
 
-/// A group with fixed members takes no node in again, and all else in the folder is whole.
+/// A group with fixed members cannot readmit a node, and the rest of the directory is intact.
 #[test]
 fn a_damaged_founding_file_is_replaced_by_that_of_another_founder() {
     let cluster = Cluster::new("founding-damaged");
@@ -560,7 +561,7 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_founder() {
 
 /// As after a `--rejoin` that the group did not answer.
 #[test]
-fn a_start_on_another_disk_names_the_folder_with_the_right_one() {
+fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
     let cluster = Cluster::new("other-disk");
     let node = ["node", "--config", "1.toml"];
     let format = [&node[..], &["--format"]].concat();
@@ -575,12 +576,13 @@ fn a_start_on_another_disk_names_the_folder_with_the_right_one() {
     for more in [&[][..], &["--check"]] {
         let said = cluster.refused(&[&node[..], more].concat());
         assert!(said.contains("founded its group with disk"), "{said}");
-        assert!(said.contains("put data-1.damaged-1 back"), "{said}");
+        assert!(said.contains("restore data-1.damaged-1,"), "{said}");
     }
     assert!(!cluster.file("data-1/founding").exists());
 }
 
-/// Plain two-phase commit would be founded in place of the shards, and keep the folder for ever.
+/// Otherwise plain two-phase commit would be bootstrapped instead of the shards, and claim the
+/// directory permanently.
 #[test]
 fn shards_with_a_coordinator_elsewhere_are_refused() {
     let cluster = Cluster::new("shards-apart");

@@ -29,9 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one attempt to connect.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Three Raft nodes, each a process, in a temporary folder.
+/// Three Raft nodes, each a process, in a temporary directory.
 struct Nodes {
-    folder: PathBuf,
+    directory: PathBuf,
     children: Vec<Child>,
     addresses: BTreeMap<NodeId, SocketAddr>,
 }
@@ -42,7 +42,7 @@ impl Drop for Nodes {
             let _ = child.kill();
             let _ = child.wait();
         }
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -56,11 +56,11 @@ impl Nodes {
     /// Starts the nodes with certificates of `authority`; they trust `trusted`.
     fn start(authority: &ClusterCa, trusted: &[&ClusterCa]) -> Self {
         let name = format!("reload-{}", std::process::id());
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::create_dir_all(&folder).expect("the folder is ours");
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+        fs::create_dir_all(&directory).expect("the folder is ours");
         let addresses: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(3)).collect();
         let mut nodes = Self {
-            folder,
+            directory,
             children: Vec::new(),
             addresses,
         };
@@ -86,7 +86,7 @@ impl Nodes {
         for (peer, address) in &self.addresses {
             let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
         }
-        let file = self.folder.join(format!("{id}.toml"));
+        let file = self.directory.join(format!("{id}.toml"));
         fs::write(&file, text).expect("the folder is ours");
         file
     }
@@ -94,20 +94,20 @@ impl Nodes {
     fn certify(&self, id: NodeId, authority: &ClusterCa) {
         let issued = authority.issue(Role::Node(id)).expect("issued");
         let [certificate, key] =
-            ["pem", "key"].map(|kind| self.folder.join(format!("{id}.{kind}")));
+            ["pem", "key"].map(|kind| self.directory.join(format!("{id}.{kind}")));
         issued.save(&certificate, &key).expect("the folder is ours");
     }
 
     fn trust(&self, authorities: &[&ClusterCa]) {
         let mut bundle = String::new();
         for (number, authority) in authorities.iter().enumerate() {
-            let folder = self.folder.join(format!("authority-{number}"));
-            fs::create_dir_all(&folder).expect("the folder is ours");
-            authority.save(&folder).expect("the folder is ours");
-            bundle += &fs::read_to_string(folder.join("ca.pem")).expect("it was written");
-            fs::remove_dir_all(&folder).expect("the folder is ours");
+            let directory = self.directory.join(format!("authority-{number}"));
+            fs::create_dir_all(&directory).expect("the folder is ours");
+            authority.save(&directory).expect("the folder is ours");
+            bundle += &fs::read_to_string(directory.join("ca.pem")).expect("it was written");
+            fs::remove_dir_all(&directory).expect("the folder is ours");
         }
-        fs::write(self.folder.join("trust.pem"), bundle).expect("the folder is ours");
+        fs::write(self.directory.join("trust.pem"), bundle).expect("the folder is ours");
     }
 
     fn hang_up(&self) {

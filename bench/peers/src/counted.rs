@@ -72,7 +72,7 @@ impl<A: LogProtocol> Counted<A> {
         }
     }
 
-    /// What the node has counted that is furthest.
+    /// The highest count of any node.
     fn counted(&self) -> u64 {
         let counts = self.counts.iter().map(|count| count.0.load(Relaxed));
         counts.max().unwrap_or_default()

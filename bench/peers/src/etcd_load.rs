@@ -16,22 +16,23 @@ use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet, time::Instant};
 
 /// Time before measuring.
 const WARM_UP: Duration = Duration::from_millis(700);
-/// The time-out of our clients. Those of etcd wait for as long as an answer takes, and all of that counts.
+/// The timeout of our clients. Those of etcd wait for as long as an answer takes, and all of that
+/// counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients on one connection, as in etcd's own published benchmarks.
 const SHARING: u32 = 10;
 /// Seed of the operations, and of the moments at which they are due.
 const SEED: u64 = 7;
 
-/// What to do, as given on the command line.
+/// The load, as given on the command line.
 pub(crate) struct Load {
     pub(crate) endpoint: String,
     pub(crate) seconds: f64,
     pub(crate) bytes: usize,
     pub(crate) clients: u32,
-    /// Puts a second of all clients together; zero: as many as they can.
+    /// Puts per second of all clients together; zero for a closed loop.
     pub(crate) rate: f64,
-    /// The members' processes, whose processor time and memory are counted.
+    /// The members' processes, whose CPU time and memory are counted.
     pub(crate) members: Vec<u32>,
 }
 
@@ -52,7 +53,7 @@ pub(crate) fn show(load: &Load) {
 fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> json::Run {
     let rate = (load.rate > 0.0).then_some(load.rate);
     let nodes = load.members.len() as u32;
-    // As of our nodes: those that ended while the processor time was counted.
+    // As for our nodes, count the operations that ended while CPU time was measured.
     let ended = measured.throughput_ops * load.seconds;
     let mut evidence = Evidence::of(&measured, load.clients, rate);
     evidence.rate = rate.and_then(|_| missed_rate(&measured, load.seconds));
@@ -114,7 +115,7 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> j
 
 /// The members' CPU time so far, in user and system mode. Zero, which the report shows as unknown,
 /// on a system without `/proc`.
-fn processor_time(members: &[u32]) -> Duration {
+fn cpu_time(members: &[u32]) -> Duration {
     if !cfg!(target_os = "linux") {
         return Duration::ZERO;
     }
@@ -181,7 +182,7 @@ fn next(operations: &mut Operations) -> (Bytes, Bytes) {
     }
 }
 
-/// Figures of the puts, and the members' processor time meanwhile.
+/// Figures of the puts, and the members' CPU time meanwhile.
 async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     let mut lines = Vec::new();
     for _ in 0..load.clients.div_ceil(SHARING) {
@@ -210,9 +211,9 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
         }
     }
     tokio::time::sleep_until(shared.began + WARM_UP).await;
-    let before = processor_time(&load.members);
+    let before = cpu_time(&load.members);
     tokio::time::sleep_until(shared.began + window.end()).await;
-    let cpu = processor_time(&load.members) - before;
+    let cpu = cpu_time(&load.members) - before;
     tasks.join_all().await;
     let shared = Arc::into_inner(shared).expect("every client has ended");
     (shared.records.close().recorder().measured(), cpu)

@@ -1,5 +1,5 @@
-//! Processor time per command in memory: three nodes on one thread, from propose until all three have decided
-//! the command.
+//! CPU time per command in memory: three nodes on one thread, from propose until all three have
+//! decided the command.
 
 #[cfg(feature = "protoc")]
 use crate::raft_rs_peer;
@@ -10,11 +10,11 @@ use std::time::Duration;
 const WINDOWS: [usize; 4] = [1, 16, 256, 4096];
 /// Turns of each system with each window; the median counts.
 const TURNS: usize = 7;
-/// Minimum processor time of a turn.
+/// Minimum CPU time of a turn.
 const TURN: Duration = Duration::from_millis(150);
 
-/// Processor time that this thread has used: other processes on the machine do not count.
-fn processor_time() -> Duration {
+/// CPU time that this thread has used: other processes on the machine do not count.
+fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(
         time.tv_sec.unsigned_abs(),
@@ -28,7 +28,7 @@ pub(crate) trait Cluster {
     fn decide(&mut self, window: usize);
 }
 
-/// Starts a cluster that is going to decide so many commands at a time.
+/// Starts a cluster that will decide this many commands per batch.
 type Start = fn(usize) -> Box<dyn Cluster>;
 
 /// The others with the batching that they offer, and without. Ours always take a window as one proposal. They are last,
@@ -49,14 +49,14 @@ fn turn(start: Start, window: usize) -> f64 {
     let mut cluster = start(window);
     // The first access to memory is expensive, so it is not measured.
     cluster.decide(window);
-    let (begun, mut commands) = (processor_time(), 0);
-    while processor_time() - begun < TURN {
+    let (begun, mut commands) = (cpu_time(), 0);
+    while cpu_time() - begun < TURN {
         for _ in 0..(256 / window).max(1) {
             cluster.decide(window);
             commands += window;
         }
     }
-    (processor_time() - begun).as_nanos() as f64 / commands as f64
+    (cpu_time() - begun).as_nanos() as f64 / commands as f64
 }
 
 /// The median turn of each system. The systems take turns.

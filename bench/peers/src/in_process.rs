@@ -16,7 +16,8 @@ const TRIAL: Duration = Duration::from_millis(60);
 
 /// Three nodes and their clients.
 pub(crate) trait Clients {
-    /// Has every client do `operations`, one after the other, all clients at once. Returns how long that took.
+    /// Has all clients concurrently perform `operations` sequential operations each. Returns the
+    /// elapsed time.
     fn run(&mut self, operations: u64) -> Duration;
 }
 

@@ -9,12 +9,12 @@ use consensus_core::{
     service::Answer,
 };
 
-/// Moves one from node 1's account to every other node's, and takes it back from node 1 as often: the
-/// sum stays zero, and every one of `nodes` nodes is a participant that changes something.
+/// Moves one unit from node 1's account to that of every other node. The sum stays zero, and each
+/// of the `nodes` nodes is a participant that writes.
 #[must_use]
 pub fn transfer(nodes: u16, account: u64, age: u64, note: Bytes) -> Operation {
     let taken = i64::from(nodes) - 1;
-    // A lone node moves nothing to itself, but still writes.
+    // A single node has nobody to pay, but must still write.
     let first = Update {
         node: NodeId(1),
         account,
@@ -38,7 +38,7 @@ pub fn body(operation: &Operation) -> Bytes {
     encode(operation)
 }
 
-/// The outcome that an answer counts as. An abort is a result, but not a done operation.
+/// Classifies a response. An abort is a valid result, but not a completed operation.
 #[must_use]
 pub fn outcome(answer: &Answer) -> Outcome {
     let Answer::Done(body) = answer else {
@@ -47,12 +47,12 @@ pub fn outcome(answer: &Answer) -> Outcome {
     match bank::Outcome::decode(body.clone()) {
         Ok(bank::Outcome::Aborted { .. }) => Outcome::Aborted,
         Ok(bank::Outcome::Committed { .. } | bank::Outcome::Holdings { .. }) => Outcome::Done,
-        // The system answered, but with bytes that are no outcome.
+        // The response cannot be decoded.
         Err(_) => Outcome::Failed,
     }
 }
 
-/// Whether a transfer was aborted although no other one was in its way: a node was silent, or has lost it.
+/// Whether a transfer aborted without a lock conflict, because a node did not respond or lost it.
 #[must_use]
 pub fn is_interrupted(answer: &Answer) -> bool {
     let Answer::Done(body) = answer else {

@@ -22,10 +22,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Client `number` of a cluster of nodes 1 to `nodes`. Payloads of under eight bytes are made
-    /// eight.
-    /// Clients of a register each start at a node of their own, as it has no leader. The others start at node
-    /// 1 and follow the hints.
+    /// Creates client `number` for a cluster of nodes 1 to `nodes`. The payload is at least eight
+    /// bytes. A register has no leader, so its clients are spread over the nodes. Others start at
+    /// node 1 and follow redirects.
     #[must_use]
     pub fn new(contract: Contract, number: u32, nodes: u16, payload: usize) -> Self {
         let home = match contract {
@@ -99,7 +98,7 @@ impl Client {
         }
     }
 
-    /// What an answer to an operation means.
+    /// Classifies a response.
     #[must_use]
     pub fn outcome(&self, answer: &Answer) -> Outcome {
         match self.contract {
@@ -108,7 +107,7 @@ impl Client {
         }
     }
 
-    /// Whether to retry. Turns to the node that the refusal names.
+    /// Whether to retry after this rejection. Follows a redirect.
     pub fn retries(&mut self, refusal: Refusal) -> bool {
         if let Refusal::NotLeader(hint) = refusal {
             let next = 1 + self.home.0 % self.nodes;

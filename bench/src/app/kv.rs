@@ -13,20 +13,20 @@ pub fn key(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// The outcome that an answer counts as. A done operation whose result is *mismatch* counts as done: the
-/// system did what was requested.
+/// Classifies a response. A result of *mismatch* counts as done, because the operation was
+/// executed.
 #[must_use]
 pub fn outcome(answer: &Answer) -> Outcome {
     match answer {
         Answer::Done(_) => Outcome::Done,
         Answer::Refused(Refusal::Aborted) => Outcome::Aborted,
-        // The operation may have been carried out before the session expired.
+        // The operation may have been executed before the session expired.
         Answer::Refused(Refusal::SessionExpired) | Answer::Unknown => Outcome::Unknown,
         Answer::Refused(_) => Outcome::Failed,
     }
 }
 
-/// The result in a done answer; none when there is no result, or when the bytes are not a result.
+/// The result in a response; `None` if it has none, or it cannot be decoded.
 #[must_use]
 pub fn result(answer: &Answer) -> Option<kv::Outcome> {
     let Answer::Done(body) = answer else {
@@ -35,7 +35,7 @@ pub fn result(answer: &Answer) -> Option<kv::Outcome> {
     consensus_core::Wire::decode(body.clone()).ok()
 }
 
-/// Whether a retry, at this node or another, may help and cannot carry the operation out twice.
+/// Whether a retry, at this node or another, may succeed and cannot execute the operation twice.
 #[must_use]
 pub const fn may_retry(refusal: Refusal) -> bool {
     matches!(

@@ -1,4 +1,4 @@
-//! Operations and answers of clients, by contract.
+//! Client operations and responses, by contract.
 
 pub mod bank;
 mod client;

@@ -22,7 +22,7 @@ pub enum Baseline {
     Echo,
     /// One copy of the state, which a restart loses.
     Unreplicated,
-    /// One copy of the state behind a write-ahead log, synced in groups.
+    /// One copy of the state behind a write-ahead log with group commit.
     UnreplicatedSync,
 }
 
@@ -30,7 +30,7 @@ pub enum Baseline {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BaselineError {
-    /// The folder is not empty, or the system refused.
+    /// The directory is not empty, or an I/O operation failed.
     #[error("the log of a baseline cannot be made")]
     Format(#[from] wal::FormatError),
     /// The log cannot be opened.
@@ -60,27 +60,27 @@ impl Baseline {
             .find(|baseline| baseline.name() == name)
     }
 
-    /// Whether an answer survives a loss of power.
+    /// Whether an acknowledged write survives a power loss.
     #[must_use]
     pub const fn is_durable(self) -> bool {
         matches!(self, Self::UnreplicatedSync)
     }
 }
 
-/// The gateway that serves clients. Only a baseline with a log uses `folder`, which must be empty or missing.
+/// The gateway that serves clients. Only a baseline with a log uses `directory`, which must be empty or missing.
 /// Nothing in it is ever read again.
 ///
 /// # Errors
 /// When the log cannot be made.
-pub fn gateway(baseline: Baseline, folder: &Path) -> Result<Floor, BaselineError> {
+pub fn gateway(baseline: Baseline, directory: &Path) -> Result<Floor, BaselineError> {
     Ok(Floor(match baseline {
         Baseline::Echo => Behind::Nothing,
         Baseline::Unreplicated => Behind::Store(Store::in_memory()),
-        Baseline::UnreplicatedSync => Behind::Store(Store::on_disk(folder)?),
+        Baseline::UnreplicatedSync => Behind::Store(Store::on_disk(directory)?),
     }))
 }
 
-/// Has an endpoint serve a baseline from now on. Operators are told what a node of an algorithm would tell them.
+/// Serves a baseline on an endpoint. Status requests get the same fields as from a protocol node.
 pub fn serve(endpoint: &Endpoint, floor: Floor) {
     let floor = Arc::new(floor);
     let (asked, stats) = (Arc::clone(&floor), endpoint.stats());

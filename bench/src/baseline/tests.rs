@@ -2,7 +2,7 @@ use super::*;
 use consensus_core::kv::{Operation, Outcome, encode};
 use std::path::PathBuf;
 
-fn folder(name: &str) -> PathBuf {
+fn directory(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("bench-baseline-{name}-{}", std::process::id()))
 }
 
@@ -23,8 +23,8 @@ fn put(value: &'static [u8]) -> Operation {
 #[tokio::test]
 async fn every_store_gives_back_what_was_written() {
     for baseline in [Baseline::Unreplicated, Baseline::UnreplicatedSync] {
-        let folder = folder(baseline.name());
-        let floor = gateway(baseline, &folder).unwrap();
+        let directory = directory(baseline.name());
+        let floor = gateway(baseline, &directory).unwrap();
         let written = ask(&floor, 1, &put(b"v")).await.unwrap();
         assert!(
             matches!(written, Outcome::Written { position: 1, .. }),
@@ -43,18 +43,18 @@ async fn every_store_gives_back_what_was_written() {
         };
         assert_eq!(value, "v");
         drop(floor);
-        let kept = folder.exists();
+        let kept = directory.exists();
         assert_eq!(kept, baseline.is_durable());
         if kept {
-            std::fs::remove_dir_all(&folder).unwrap();
+            std::fs::remove_dir_all(&directory).unwrap();
         }
     }
 }
 
 #[tokio::test]
 async fn answers_of_the_durable_store_are_on_disk() {
-    let folder = folder("disk");
-    let floor = gateway(Baseline::UnreplicatedSync, &folder).unwrap();
+    let directory = directory("disk");
+    let floor = gateway(Baseline::UnreplicatedSync, &directory).unwrap();
     let floor = Arc::new(floor);
     let mut calls = tokio::task::JoinSet::new();
     for sequence in 1..=100 {
@@ -67,10 +67,10 @@ async fn answers_of_the_durable_store_are_on_disk() {
         cluster: consensus_core::ClusterId(0),
         node: consensus_core::NodeId(1),
     };
-    let opened = wal::Wal::open(&folder, identity, wal::Options::default(), Deaf).unwrap();
+    let opened = wal::Wal::open(&directory, identity, wal::Options::default(), Deaf).unwrap();
     assert_eq!(opened.records.len(), 100);
     drop(opened);
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
 }
 
 struct Deaf;
@@ -83,7 +83,7 @@ impl consensus_core::storage::Completion for Deaf {
 
 #[tokio::test]
 async fn an_echo_gives_back_the_body() {
-    let floor = gateway(Baseline::Echo, &folder("echo")).unwrap();
+    let floor = gateway(Baseline::Echo, &directory("echo")).unwrap();
     let body = Bytes::from_static(b"anything");
     assert_eq!(
         floor.call(ClientId(1), Sequence(1), body.clone()).await,

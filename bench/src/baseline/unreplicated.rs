@@ -19,7 +19,7 @@ use std::{
 use tokio::sync::oneshot;
 
 const GROUP: GroupId = GroupId(0);
-/// Records kept in the log. Nothing is ever recovered from it; it only must not grow without end.
+/// The number of records kept in the log. Nothing is recovered from it; this only bounds its size.
 const KEEP: u64 = 65_536;
 
 /// A key-value store, with or without a log.
@@ -48,15 +48,15 @@ impl Store {
         Self::new(None, Arc::default())
     }
 
-    pub(super) fn on_disk(folder: &Path) -> Result<Self, BaselineError> {
+    pub(super) fn on_disk(directory: &Path) -> Result<Self, BaselineError> {
         let identity = Identity {
             cluster: ClusterId(0),
             node: NodeId(1),
         };
-        wal::format(folder, identity)?;
+        wal::format(directory, identity)?;
         let disk = Arc::<Waiting>::default();
-        let completion = Told(Arc::clone(&disk));
-        let opened = Wal::open(folder, identity, wal::Options::default(), completion)?;
+        let completion = Notifier(Arc::clone(&disk));
+        let opened = Wal::open(directory, identity, wal::Options::default(), completion)?;
         Ok(Self::new(Some(opened.wal), disk))
     }
 
@@ -72,7 +72,7 @@ impl Store {
         }
     }
 
-    /// Progress reports of the disk: one for each sync.
+    /// The number of syncs that the log has reported.
     pub(super) fn syncs(&self) -> u64 {
         lock(&self.disk.0).syncs
     }
@@ -86,7 +86,7 @@ impl Store {
         }
         let (result, durable) = {
             let mut state = lock(&self.state);
-            let result = state.carry_out(body);
+            let result = state.execute(body);
             // A read waits for the disk too: it must not return what a crash could still undo.
             let durable = state
                 .log
@@ -106,7 +106,7 @@ impl Store {
 }
 
 impl State {
-    fn carry_out(&mut self, body: &Bytes) -> Bytes {
+    fn execute(&mut self, body: &Bytes) -> Bytes {
         if self.machine.is_read(body) {
             return self.machine.read(self.applied, body);
         }
@@ -140,7 +140,7 @@ struct Queue {
 }
 
 impl Waiting {
-    /// A receiver that resolves when `index` is on disk; none when it is already.
+    /// A receiver that resolves once `index` is durable; `None` if it already is.
     fn reached(&self, index: Index) -> Option<oneshot::Receiver<()>> {
         let mut queue = lock(&self.0);
         if index.0 <= queue.durable {
@@ -154,9 +154,9 @@ impl Waiting {
     }
 }
 
-struct Told(Arc<Waiting>);
+struct Notifier(Arc<Waiting>);
 
-impl Completion for Told {
+impl Completion for Notifier {
     fn durable(&self, _group: GroupId, lsn: Lsn) {
         let mut queue = lock(&self.0.0);
         queue.durable = queue.durable.max(lsn.0);
@@ -177,7 +177,7 @@ impl Completion for Told {
     }
 
     fn full(&self, _full: bool) {
-        // Records wait for room on the disk, and so do their callers.
+        // Records wait for free space, and so do their callers.
     }
 }
 

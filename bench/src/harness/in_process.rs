@@ -32,7 +32,7 @@ pub enum InProcessError {
     /// The system could not start the threads.
     #[error("cannot start the runtime")]
     Runtime(#[from] io::Error),
-    /// The options do not fit the nodes.
+    /// The options are invalid for these nodes.
     #[error(transparent)]
     Node(#[from] NodeError),
 }
@@ -52,7 +52,7 @@ pub enum Threads {
 pub struct InProcess<A: Runnable> {
     nodes: Vec<Running<A>>,
     clients: Vec<Client>,
-    // Last, because the nodes' tasks end on it.
+    // Dropped after the nodes, whose tasks run on it.
     tokio: Runtime,
     _others: Option<Runtime>,
 }
@@ -66,7 +66,7 @@ impl<A: Runnable> InProcess<A> {
     /// another core costs more than everything else that a command needs.
     ///
     /// # Errors
-    /// When there are no threads, or the options do not fit.
+    /// If the threads cannot be started, or the options are invalid.
     pub fn new(nodes: u16, clients: u32, options: &A::Options) -> Result<Self, InProcessError> {
         let threads = match clients {
             0 | 1 => Threads::One,
@@ -77,7 +77,8 @@ impl<A: Runnable> InProcess<A> {
         })
     }
 
-    /// As [`new`](Self::new), on these threads and with another service than that of the harnesses. It gets the same calls.
+    /// Like [`new`](Self::new), with these threads and a custom service, which receives the same
+    /// calls.
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -124,24 +125,25 @@ impl<A: Runnable> InProcess<A> {
         Ok(cluster)
     }
 
-    /// On the clients' thread a leader can answer without waking another core.
+    /// Moves leadership to the first node, which can respond without waking another core.
     fn lead_from_the_first(&mut self) {
         let leads = |client: &Client| client.home() == FIRST;
         while !self.clients.iter().all(leads) {
             let leader = usize::from(self.clients[0].home().0) - 1;
             let handle = self.nodes[leader].handle();
-            // The request is refused if another node has become leader meanwhile; then that node is asked.
+            // The request is rejected if leadership has moved meanwhile; the next iteration asks
+            // the new leader.
             self.tokio
                 .block_on(handle.manage(Manage::Transfer(Some(FIRST))));
             self.run(1);
         }
     }
 
-    /// Has every client do `operations` operations, one after the other, all clients at once. Returns how
-    /// long that took.
+    /// Has all clients concurrently perform `operations` sequential operations each. Returns the
+    /// elapsed time.
     ///
     /// # Panics
-    /// When an operation is not done, which without failures is a bug.
+    /// If an operation fails, which without faults is a bug.
     pub fn run(&mut self, operations: u64) -> Duration {
         self.perform(operations, Client::body, false)
     }
@@ -180,7 +182,8 @@ impl<A: Runnable> InProcess<A> {
         })
     }
 
-    /// Runs `work` for all clients at once. Returns the time from the first start to the last end.
+    /// Runs `work` for all clients concurrently. Returns the time from the first start to the last
+    /// finish.
     fn each<F, W>(&mut self, work: W) -> Duration
     where
         W: Fn(Arc<[Handle]>, Client) -> F,
@@ -213,7 +216,7 @@ impl<A: Runnable> InProcess<A> {
 /// Encodes a client's current operation.
 type Body = fn(&Client) -> Bytes;
 
-/// Retries until the answer is final.
+/// Retries until the response is final.
 async fn ask(nodes: &[Handle], client: &mut Client, contract: Contract, body: Body) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
@@ -222,7 +225,8 @@ async fn ask(nodes: &[Handle], client: &mut Client, contract: Contract, body: Bo
             .await
         {
             Answer::Refused(refusal) if client.retries(refusal) => tokio::time::sleep(PAUSE).await,
-            // The first leader may not last. A session carries a command out once, however often it is sent.
+            // The first leader may be deposed. Retrying is safe, because a session executes a
+            // command only once.
             Answer::Unknown if contract == Contract::ReplicatedLog => {
                 tokio::time::sleep(PAUSE).await
             }

@@ -107,7 +107,7 @@ pub struct Contended<A: Locking> {
     world: World<A>,
     keys: Keys,
     rng: Pcg64,
-    chance: Chance,
+    jitter_rng: Chance,
     /// Each client's transfer in flight, and its number of calls so far.
     clients: Vec<(Operation, u64)>,
     transfers: u64,
@@ -138,7 +138,7 @@ impl<A: Locking> Contended<A> {
             world,
             keys: Keys::new(ACCOUNTS, theta).map_err(|e| e.to_string())?,
             rng: Pcg64::new(seed.into(), 1),
-            chance: Chance::new(seed, 3_000),
+            jitter_rng: Chance::new(seed, 3_000),
             clients: Vec::new(),
             transfers: 0,
         };
@@ -206,7 +206,7 @@ impl<A: Locking> Contended<A> {
     }
 
     fn later(&mut self, client: u64) {
-        let wait = self.chance.span(Duration::ZERO..=4 * DELAY);
+        let wait = self.jitter_rng.span(Duration::ZERO..=4 * DELAY);
         let at: Time = self.world.now() + wait;
         self.world.call_at(at, client);
     }

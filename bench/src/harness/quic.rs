@@ -36,13 +36,13 @@ pub struct Quic<A: Runnable> {
     nodes: Vec<RunningNode<A>>,
     line: net_quic::Client,
     client: Client,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl<A: Runnable> std::fmt::Debug for Quic<A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Quic")
-            .field("folder", &self.folder)
+            .field("directory", &self.directory)
             .finish_non_exhaustive()
     }
 }
@@ -54,15 +54,15 @@ impl<A: Runnable> Quic<A> {
     /// If a directory, socket or thread cannot be created.
     pub fn new(parent: &Path) -> Result<Self, Box<dyn std::error::Error>> {
         let tokio = Builder::new_multi_thread().enable_all().build()?;
-        let folder = parent.join(format!("{}-{}", A::NAME, std::process::id()));
+        let directory = parent.join(format!("{}-{}", A::NAME, std::process::id()));
         let ca = ClusterCa::generate(CLUSTER)?;
-        let (nodes, line) = tokio.block_on(start::<A>(&ca, &folder))?;
+        let (nodes, line) = tokio.block_on(start::<A>(&ca, &directory))?;
         let mut cluster = Self {
             tokio: Some(tokio),
             nodes,
             line,
             client: Client::new(A::CONTRACT, 0, NODES, PAYLOAD),
-            folder,
+            directory,
         };
         cluster.each(0..1);
         // Warm up, so that the leader is known and all connections are established.
@@ -108,12 +108,12 @@ impl<A: Runnable> Quic<A> {
 
 async fn start<A: Runnable>(
     ca: &ClusterCa,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<(Vec<RunningNode<A>>, net_quic::Client), Box<dyn std::error::Error>> {
     let anywhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut nodes = Vec::new();
     for id in (1..=NODES).map(NodeId) {
-        let data = folder.join(id.to_string());
+        let data = directory.join(id.to_string());
         fs::create_dir_all(&data)?;
         node::init(&data, CLUSTER, id)?;
         let members = (1..=NODES).map(|id| (NodeId(id), anywhere)).collect();
@@ -171,6 +171,6 @@ impl<A: Runnable> Drop for Quic<A> {
         }
         // There is no caller to report an error to, so a directory that cannot be removed is left
         // behind.
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }

@@ -31,7 +31,7 @@ where
     for (a, b) in (0..SITES.len()).flat_map(|a| (0..SITES.len()).map(move |b| (a, b))) {
         world.distance(node(a), node(b), round_trip(a, b) / 2);
     }
-    rest(&mut world)?;
+    settle(&mut world)?;
     // Send the transfer request to the current leader or, if there is none, to the intended one.
     let first = world.protocol(node(0)).and_then(A::leader);
     let asked = first.unwrap_or(node(leader));
@@ -41,7 +41,7 @@ where
             to: Some(node(leader)),
         };
         ask(&mut world, asked, request)?;
-        rest(&mut world)?;
+        settle(&mut world)?;
     }
     let leads = world.protocol(node(leader)).and_then(A::leader) == Some(node(leader));
     if !leads {
@@ -79,7 +79,7 @@ fn ask<A: Algorithm>(world: &mut World<A>, at: NodeId, request: A::Request) -> R
     asked.map(drop).map_err(|e| e.to_string())
 }
 
-fn rest<A: Algorithm>(world: &mut World<A>) -> Result<(), String> {
+fn settle<A: Algorithm>(world: &mut World<A>) -> Result<(), String> {
     let end = world.now() + SETTLE;
     world.call_at(end, 0);
     while world.next().is_some_and(|next| next <= end) {

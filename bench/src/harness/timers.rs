@@ -17,7 +17,7 @@ const UNREAD: usize = 8_192;
 pub(super) struct PendingTimers<T> {
     changes: Vec<Change<T>>,
     pending: Timers<T>,
-    chance: Pcg64,
+    rng: Pcg64,
 }
 
 impl<T: Copy + Ord> PendingTimers<T> {
@@ -25,7 +25,7 @@ impl<T: Copy + Ord> PendingTimers<T> {
         Self {
             changes: Vec::new(),
             pending: Timers::default(),
-            chance: Pcg64::new(seed, 1),
+            rng: Pcg64::new(seed, 1),
         }
     }
 
@@ -83,7 +83,7 @@ impl<T: Copy + Ord> PendingTimers<T> {
                 None => self.pending.cancel(timer),
                 Some(range) => {
                     let (low, high) = (range.start().as_nanos(), range.end().as_nanos());
-                    let draw = self.chance.random_range(low..=high.max(low));
+                    let draw = self.rng.random_range(low..=high.max(low));
                     let draw = u64::try_from(draw).unwrap_or(u64::MAX);
                     self.pending.set(timer, now + Duration::from_nanos(draw));
                 }

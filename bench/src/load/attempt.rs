@@ -1,4 +1,5 @@
-//! One operation of one client: sent to one node after another until there is an answer, or the time is up.
+//! One operation of one client, sent to one node after another until there is a response or it
+//! times out.
 
 use super::{Load, client::LoadClient, groups::Replica, records::Begun, router::Router};
 use crate::{
@@ -14,16 +15,16 @@ use net_quic::{CallError, Client};
 use std::{collections::BTreeSet, future::Future, net::SocketAddr, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
-/// Pause before a retry after a temporary refusal: much shorter than an election, much longer than a round
-/// trip.
+/// Pause before retrying after a temporary rejection: much shorter than an election, much longer
+/// than a round trip.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// With sessions, a client gives up a node after this share of the time-out, or of the slack of the links if
-/// that is longer. It then sends the operation to another node under the same number, so that it is carried
-/// out only once.
+/// With sessions, one attempt may take the timeout, or the slack of the links if that is longer,
+/// divided by this. The client then retries at another node with the same sequence number, so that
+/// the operation is executed only once.
 pub(super) const TRIES: u32 = 4;
 
-/// Connections that are made at a time.
+/// The number of connections opened concurrently.
 const CONNECTING: usize = 16;
 
 /// Sends calls to nodes.
@@ -42,9 +43,9 @@ pub trait Caller: Send + Sync + 'static {
 /// Result of one attempt.
 enum Attempt {
     Ended(Outcome, Option<Answer>),
-    /// Certainly not carried out.
+    /// Certainly not executed.
     Refused,
-    /// Perhaps carried out, and safe to repeat.
+    /// Possibly executed, and safe to retry.
     Repeat(Outcome),
 }
 
@@ -67,7 +68,7 @@ impl<C: Caller> Load<C> {
         }
     }
 
-    /// Carries out one operation and records its result.
+    /// Executes one operation and records its result.
     pub async fn perform(&self, client: &mut LoadClient, intended: Duration) {
         let question = client.question();
         let group = self.groups.of(client.number, question.operation.as_ref());
@@ -89,7 +90,7 @@ impl<C: Caller> Load<C> {
             for part in self.groups.proven(group, &question) {
                 match outcome {
                     Outcome::Done => self.outages.done(part, started, ended),
-                    // The group serves, and does another transfer.
+                    // A lock conflict is not an outage: the group is serving another transfer.
                     Outcome::Aborted if !interrupted => {}
                     _ => self.outages.undone(part, started, ended),
                 }
@@ -117,8 +118,8 @@ impl<C: Caller> Load<C> {
         self.records.end(begun, ended, outcome, result);
     }
 
-    /// Retries until there is an answer or the time is up. Repeats only operations that were certainly not
-    /// carried out, or that a session carries out only once.
+    /// Retries until there is a response or the operation times out. Retries only operations that
+    /// were certainly not executed, or that a session deduplicates.
     pub(super) async fn ask(
         &self,
         client: &LoadClient,
@@ -129,7 +130,7 @@ impl<C: Caller> Load<C> {
     ) -> (Outcome, Option<Answer>) {
         let timeout = client.timeout.unwrap_or(self.window.timeout);
         let deadline = intended + timeout;
-        // The result if the operation is never sent although the client has waited for its whole time-out.
+        // The result if the timeout has expired before the operation is first sent.
         let mut so_far = Outcome::Timeout;
         let mut doubtful = false;
         loop {
@@ -150,7 +151,7 @@ impl<C: Caller> Load<C> {
                     doubtful = true;
                     so_far = outcome;
                 }
-                // A refusal says nothing about the attempts before.
+                // A rejection says nothing about earlier attempts.
                 Attempt::Refused if doubtful => {}
                 Attempt::Refused => so_far = Outcome::Failed,
             }
@@ -206,7 +207,7 @@ impl<C: Caller> Load<C> {
                 router.away_from(replica.node);
                 Attempt::Refused
             }
-            // Every node would refuse it, every time.
+            // Every node would always reject this call.
             Err(error) => {
                 self.refusals.note_for_good(&error);
                 Attempt::Ended(Outcome::Failed, None)
@@ -219,7 +220,7 @@ impl<C: Caller> Load<C> {
         match refusal {
             Refusal::NotLeader(leader) => router.redirected(node, leader),
             Refusal::ShuttingDown | Refusal::DiskFull => router.away_from(node),
-            // Busy: the same node will have room again.
+            // The node is busy; retry there.
             _ => {}
         }
     }
@@ -228,14 +229,14 @@ impl<C: Caller> Load<C> {
 /// The connections of a load. Clients at one site share a few of them.
 pub struct Connections {
     /// Those of clients without a location.
-    unlocated: Vec<Line>,
-    sites: Vec<Vec<Line>>,
+    unlocated: Vec<Connection>,
+    sites: Vec<Vec<Connection>>,
 }
 
 /// One socket with a connection to each node: a handle for each group.
-type Line = Vec<Client>;
+type Connection = Vec<Client>;
 
-fn for_groups(lines: &[Client], groups: &[GroupId]) -> Vec<Line> {
+fn for_groups(lines: &[Client], groups: &[GroupId]) -> Vec<Connection> {
     let of_groups = |line: &Client| groups.iter().map(|group| line.group(*group)).collect();
     lines.iter().map(of_groups).collect()
 }
@@ -254,7 +255,7 @@ impl Connections {
         self.sites.push(for_groups(lines, groups));
     }
 
-    fn lines(&self, site: Option<usize>) -> &[Line] {
+    fn lines(&self, site: Option<usize>) -> &[Connection] {
         site.map_or(&self.unlocated, |site| &self.sites[site])
     }
 
@@ -279,7 +280,7 @@ impl Connections {
     /// Sets the address of a node.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
         let lines = self.unlocated.iter().chain(self.sites.iter().flatten());
-        // The clients of all groups share what they know of the nodes.
+        // The clients of all groups share their table of addresses.
         for line in lines.filter_map(|groups| groups.first()) {
             line.set_address(node, address);
         }

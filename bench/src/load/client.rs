@@ -19,11 +19,11 @@ pub struct Question {
     pub kind: Kind,
     /// Its encoded body.
     pub body: Bytes,
-    /// The same for the linearizability checker, if the contract has one.
+    /// The operation for the linearizability checker, if the contract has one.
     pub operation: Option<kv::Operation>,
-    /// The same for the serializability checker, if there are shards.
+    /// The transaction for the serializability checker, if there are shards.
     pub transaction: Option<Transaction>,
-    /// The number of the accounts between which it transfers money, if it does.
+    /// The account number, if the operation is a transfer.
     pub account: Option<u64>,
 }
 
@@ -33,7 +33,7 @@ pub struct LoadClient {
     pub number: u32,
     /// The client id that it sends.
     pub id: ClientId,
-    /// Its own time-out, when not that of the measured clients.
+    /// Overrides the timeout of the measured clients.
     pub timeout: Option<Duration>,
     /// Whether its sessions are open.
     pub is_open: bool,
@@ -63,7 +63,7 @@ impl LoadClient {
     ) -> Result<Self, WorkloadError> {
         let mut workload = *workload;
         if contract == Contract::AtomicCommit && shards.is_none() {
-            // Its transfers read nothing. A drawn read would become a transfer without the payload.
+            // Transfers cannot read. A generated read would become a transfer without the payload.
             workload.read_ratio = 0.0;
         }
         Ok(Self {
@@ -81,12 +81,12 @@ impl LoadClient {
         })
     }
 
-    /// The number of the newest operation.
+    /// The sequence number of the latest operation.
     pub const fn sequence(&self) -> Sequence {
         Sequence(self.sequence)
     }
 
-    /// Whether the nodes carry an operation out only once when it is repeated. A session has to be opened for that.
+    /// Whether the nodes deduplicate retries, which requires a session.
     pub const fn keeps_session(&self) -> bool {
         matches!(self.contract, Contract::ReplicatedLog) || self.shards.is_some()
     }
@@ -119,7 +119,7 @@ impl LoadClient {
         }
     }
 
-    /// The key's number of the operation that would be next.
+    /// Draws the next operation, and returns only its key number.
     pub fn next_number(&mut self) -> u64 {
         let next = self.operations.next();
         next.map_or(0, |(_, operation)| split(operation).0)
@@ -172,7 +172,7 @@ impl LoadClient {
         }
     }
 
-    /// The same accounts as in a transfer, on shards.
+    /// A transaction on shards over the same accounts as a transfer.
     fn transact(&self, kind: Kind, operation: kv::Operation, shards: u16) -> Question {
         let (number, note) = split(operation);
         let accounts = Accounts {
@@ -194,7 +194,7 @@ impl LoadClient {
         }
     }
 
-    /// The outcome that an answer counts as.
+    /// Classifies a response.
     pub fn outcome(&self, answer: &Answer) -> Outcome {
         match self.contract {
             _ if self.shards.is_some() => store::outcome(answer),

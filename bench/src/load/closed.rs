@@ -1,4 +1,4 @@
-//! Closed loop: each client sends its next operation when the one before is answered.
+//! Closed loop: each client sends its next operation when the previous one completes.
 
 use super::{Load, attempt::Caller, client::LoadClient};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The load generator with real connections, compiled with this crate: `xtask` is built without optimisation, and async
-//! functions are compiled where they are awaited.
+//! Instantiates the load generator for real connections in this crate. Async functions are compiled
+//! where they are awaited, and `xtask` is built without optimisation.
 
 use super::{Connections, LoadClient};
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 /// A load with real connections.
 pub type Load = super::Load<Connections>;
 
-/// Work that is under way.
+/// A boxed future.
 pub type Work<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// As [`super::trial`].

@@ -1,4 +1,4 @@
-//! The groups of a cluster: which one has a key, and the node to which clients of each send.
+//! A cluster's groups: maps keys to groups, and groups to the node that clients call.
 
 use super::{client::Question, router::Router};
 use crate::recorder::Kind;
@@ -34,8 +34,8 @@ impl SiteRouters {
 
 /// All groups. Each has a leader of its own.
 ///
-/// Shards are served by every node. Then there is one group, named once for each node, so that clients are spread over
-/// the nodes.
+/// Every node serves all shards. With shards there is therefore one group, listed once per node, so
+/// that clients are spread over the nodes.
 pub struct Groups {
     routers: Vec<Router>,
     shards: Option<u16>,
@@ -45,7 +45,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// So many groups, each with a replica on every one of `nodes` nodes.
+    /// Creates `groups` groups, each with a replica on all `nodes` nodes.
     pub fn new(groups: u32, nodes: u16) -> Self {
         Self {
             routers: (0..groups).map(|_| Router::new(nodes)).collect(),
@@ -55,7 +55,7 @@ impl Groups {
         }
     }
 
-    /// So many shards on `nodes` nodes.
+    /// Creates `shards` shards on `nodes` nodes.
     pub fn of_shards(shards: u16, nodes: u16) -> Self {
         let from = |node| Router::from(NodeId(node), nodes);
         Self {
@@ -114,7 +114,7 @@ impl Groups {
         }
     }
 
-    /// The ids under which the nodes know them.
+    /// The group IDs.
     pub fn ids(&self) -> Vec<GroupId> {
         match self.shards {
             Some(_) => vec![GroupId::default(); self.count()],
@@ -122,7 +122,7 @@ impl Groups {
         }
     }
 
-    /// How many there are.
+    /// The number of groups.
     pub fn count(&self) -> usize {
         self.routers.len()
     }
@@ -161,8 +161,7 @@ impl Groups {
         }
     }
 
-    /// The group to which a client sends an operation: that which has its key. Operations without a key go to the
-    /// first one.
+    /// The group that owns an operation's key. Operations without a key go to the first group.
     pub fn of(&self, client: u32, operation: Option<&Operation>) -> usize {
         let key = match operation {
             _ if self.count() == 1 => return 0,
@@ -173,12 +172,12 @@ impl Groups {
         place_of(key, self.count())
     }
 
-    /// How many parts of the data can be out of service while others serve: groups, or shards.
+    /// The number of partitions that can fail independently: groups, or shards.
     pub fn parts(&self) -> usize {
         self.shards.map_or(self.count(), usize::from)
     }
 
-    /// The parts whose service a done operation proves, which was sent to `group`.
+    /// The partitions that a completed operation, sent to `group`, proves to be available.
     pub fn proven(&self, group: usize, question: &Question) -> Vec<usize> {
         match question.transaction {
             Some(transaction) => transaction.concerned().into_iter().collect(),
@@ -186,7 +185,7 @@ impl Groups {
         }
     }
 
-    /// The group to which a probe of a part is sent.
+    /// The group to which a probe of a partition is sent.
     pub fn serving(&self, part: usize) -> usize {
         part % self.count()
     }
@@ -206,7 +205,7 @@ mod tests {
         // 208 are expected in each; six standard deviations are 86.
         let all_have_some = keys.iter().all(|keys| (122..295).contains(keys));
         assert!(all_have_some, "{keys:?}");
-        // Data is found again only if this never changes.
+        // Stored data is found only if this mapping never changes.
         let places: Vec<_> = (0..5).map(of).collect();
         assert_eq!(places, [23, 16, 29, 30, 43]);
     }

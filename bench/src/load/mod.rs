@@ -45,7 +45,7 @@ use tokio::{task::JoinSet, time::Instant};
 
 /// A load and everything that its clients share.
 pub struct Load<C> {
-    /// Number of nodes, from the first, on which operations work.
+    /// The number of nodes that hold data, counting from node 1.
     pub nodes: u16,
     /// The nodes' contract, which decides how clients call.
     pub contract: Contract,
@@ -53,11 +53,11 @@ pub struct Load<C> {
     pub workload: Workload,
     /// How many clients.
     pub clients: u32,
-    /// Operations a second of an open loop.
+    /// Operations per second of an open loop.
     pub rate: Option<f64>,
-    /// What is measured, and when clients give up.
+    /// The measurement window and the client timeout.
     pub window: Window,
-    /// How much longer an answer may take because of the links between the nodes.
+    /// The extra time that a response may take because of the links between the nodes.
     pub slack: Duration,
     /// Sends calls to the nodes.
     pub caller: C,
@@ -67,7 +67,7 @@ pub struct Load<C> {
     pub records: RecordShards,
     /// When service came back after faults.
     pub outages: Arc<Outages>,
-    /// Reasons with which nodes refused operations.
+    /// The reasons for which nodes rejected operations.
     pub refusals: Refusals,
     /// The operations of an open loop that wait for a free client.
     pub backlog: Backlog,
@@ -76,13 +76,14 @@ pub struct Load<C> {
 }
 
 impl Load<Connections> {
-    /// Connects to the nodes that are called first. A connection costs more than a thousand operations, and operations
-    /// that waited for hundreds of them would be given up, which turns the clients to other nodes and more connections.
+    /// Connects to the nodes that are called first. A handshake costs more than a thousand
+    /// operations. Operations that waited for hundreds of handshakes would time out, which would
+    /// send clients to other nodes and open yet more connections.
     pub async fn connect(&self) {
         self.connect_sites(|_| true).await;
     }
 
-    /// The same for some of the sites.
+    /// Like [`connect`](Self::connect), for some of the sites.
     async fn connect_sites(&self, is_wanted: impl Fn(usize) -> bool) {
         let nodes = (0..self.groups.count()).map(|group| self.groups.preferred(group).node);
         let mut routes = BTreeSet::new();
@@ -106,9 +107,9 @@ impl Load<Connections> {
     }
 }
 
-/// The measured clients. With several groups their sessions are open already: there are as many for each client as
-/// there are groups, and the warm-up may be too short for all of them. The same holds for clients at
-/// a site, which may be far from the leader.
+/// Creates the measured clients. With several groups their sessions are opened here, because each
+/// client needs one per group and the warm-up may be too short for that. The same applies to
+/// clients at a site, which may be far from the leader.
 ///
 /// # Errors
 /// When the workload is invalid.
@@ -135,8 +136,8 @@ pub async fn clients_at(
     Ok(open::open_all(load, clients.collect::<Result<_, _>>()?).await)
 }
 
-/// Starts all clients. They end by themselves: they send nothing after the window, and every operation is
-/// answered or given up.
+/// Starts all clients. They finish by themselves: they send nothing after the window, and every
+/// operation completes or times out.
 ///
 /// # Errors
 /// When the rate is invalid.

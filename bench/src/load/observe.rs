@@ -1,4 +1,5 @@
-//! Reads for the serializability checker, over all shards that a transaction has changed. They are in no figure.
+//! Reads for the serializability checker, across all shards that a transaction has changed. They
+//! are not measured.
 
 use super::{
     Load,
@@ -17,15 +18,17 @@ use std::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-/// Client numbers that neither the load nor the preload has: they are part of what makes a transaction unique.
+/// A client number that neither the load nor the preload uses. It is part of what makes a
+/// transaction unique.
 const OBSERVER: u32 = u32::MAX - 10_000;
 const READERS: u32 = 32;
-/// Between two reads during the run: often enough to meet transactions at every stage, and a small part of the load.
-const EVERY: Duration = Duration::from_millis(5);
-/// Transactions that a fault has interrupted are finished by the next leaders, long before this.
-const READ_WITHIN: Duration = Duration::from_secs(5);
+/// Pause between reads during the run: short enough to observe transactions at every stage, long
+/// enough to add little load.
+const READ_INTERVAL: Duration = Duration::from_millis(5);
+/// New leaders finish interrupted transactions well within this time.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads what the clients are changing, until the window is over.
+/// Reads the accounts that the clients are changing, until the window ends.
 pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
     load.open(&mut client).await;
     while load.now() < load.window.end() {
@@ -33,7 +36,7 @@ pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
         let number = client.next_number();
         let question = client.read(number);
         load.read(&client, &question).await;
-        sleep(EVERY).await;
+        sleep(READ_INTERVAL).await;
     }
 }
 
@@ -42,15 +45,15 @@ struct Reading {
     changed: Vec<u64>,
     next: AtomicUsize,
     shards: Vec<Shard>,
-    /// How long a shard may take to answer: it may have to elect a leader first.
+    /// Timeout for a shard, which may have to elect a leader first.
     within: Duration,
 }
 
 #[derive(Default)]
 struct Shard {
-    /// When accounts at it were last read, in microseconds since the start of the run.
+    /// When it last served a read, in microseconds since the start of the run.
     answered: AtomicU64,
-    /// Whether it did not answer in time. Its other accounts are not waited for.
+    /// Whether it timed out. Its remaining accounts are then skipped.
     silent: AtomicBool,
 }
 
@@ -60,8 +63,8 @@ impl Shard {
     }
 }
 
-/// Why the history of a load on shards could not be checked, even if all accounts are read after it: none was read during
-/// the load.
+/// Reports that no read succeeded during the load. The history then cannot be checked, even if all
+/// accounts are read afterwards.
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {
@@ -70,9 +73,9 @@ pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     })
 }
 
-/// Reads all accounts that were changed, and says now and then how many of how many numbers it has begun. Returns how many
-/// could not be read, if any, because they are locked for ever or their shard does not serve: `the accounts of 7 of 40
-/// numbers`.
+/// Reads all changed accounts, and periodically calls `at` with the number begun and the total.
+/// Describes those that could not be read, because they stay locked or their shard is unavailable:
+/// `the accounts of 7 of 40 numbers`.
 ///
 /// # Errors
 /// When the workload is invalid.
@@ -92,7 +95,7 @@ pub async fn read_all<C: Caller>(
     let mut readers = JoinSet::new();
     for reader in 1..=READERS {
         let mut client = load.client(OBSERVER - reader)?;
-        client.timeout = Some(READ_WITHIN + load.slack);
+        client.timeout = Some(READ_TIMEOUT + load.slack);
         let (load, reading) = (Arc::clone(load), Arc::clone(&reading));
         readers.spawn(async move {
             let mut unread = 0;
@@ -115,7 +118,7 @@ impl<C: Caller> Load<C> {
         Ok(self.client(OBSERVER)?)
     }
 
-    /// Reads the accounts of a number after the load. Returns whether there was an answer.
+    /// Reads the accounts with this number after the load. Returns whether that succeeded.
     async fn read_changed(&self, client: &mut LoadClient, number: u64, reading: &Reading) -> bool {
         let began = self.now();
         let mut failed = false;
@@ -137,12 +140,13 @@ impl<C: Caller> Load<C> {
                     }
                     return true;
                 }
-                // It would be refused every time, for example because the accounts are too long for one answer.
+                // It would always be rejected, for example because the accounts are too large for
+                // one response.
                 Outcome::Aborted => return false,
                 Outcome::Failed | Outcome::Timeout | Outcome::Unknown => {}
             }
-            // A shard may have begun to serve during this try. Where all have answered others during two in a row, these accounts
-            // are locked for ever.
+            // A shard may have recovered during this attempt. Only if all shards served other reads
+            // during two consecutive attempts are these accounts locked for good.
             let serve = shards.iter().all(|shard| shard.has_answered_since(tried));
             let is_locked = serve && mem::replace(&mut failed, serve);
             shards.retain(|shard| !shard.has_answered_since(began));

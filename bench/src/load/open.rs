@@ -1,5 +1,6 @@
-//! Open loop: operations are meant to start at scheduled moments, independent of earlier ones. If every
-//! client is busy at such a moment, the operation waits for the first free client, and the wait counts.
+//! Open loop: operations are scheduled independently of earlier ones. If every client is busy at
+//! the scheduled time, the operation waits for the first free client, and the wait counts as
+//! latency.
 
 use super::{Load, attempt::Caller, client::LoadClient};
 use crate::workload::{Arrivals, Schedule};
@@ -21,14 +22,15 @@ pub struct Backlog {
 }
 
 impl Default for Backlog {
-    /// 16 million, which take 256 MiB: many more than wait during an outage at a rate that a cluster can serve.
+    /// 16 million operations, or 256 MiB: far more than queue up during an outage at a sustainable
+    /// rate.
     fn default() -> Self {
         Self::of(1 << 24)
     }
 }
 
 impl Backlog {
-    /// At most so many.
+    /// A backlog of at most `most` operations.
     #[must_use]
     pub const fn of(most: usize) -> Self {
         Self {
@@ -46,14 +48,14 @@ impl Backlog {
         has_room
     }
 
-    /// Whether the clients still send what is scheduled.
+    /// Checks that the backlog has not overflowed.
     ///
     /// # Errors
-    /// When more operations had to wait. Then nothing is sent any more, and the run measures nothing.
+    /// If it has. Nothing more is sent then, and the run is invalid.
     pub fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             !self.is_exceeded.load(Relaxed),
-            "{} operations wait for a free client, and more would fill the memory: ask for a lower --rate, or let --search \
+            "{} operations wait for a free client, and more would fill the memory: use a lower --rate, or let --search \
              find the highest",
             self.most
         );
@@ -61,52 +63,51 @@ impl Backlog {
     }
 }
 
-/// The free clients, and the scheduled moments that wait for one.
+/// The free clients, and the scheduled start times that are waiting for one.
 #[derive(Default)]
-struct Desk {
+struct ClientPool {
     free: Vec<LoadClient>,
     waiting: VecDeque<Duration>,
 }
 
-type Shared = Arc<Mutex<Desk>>;
+type Shared = Arc<Mutex<ClientPool>>;
 
-fn lock(desk: &Shared) -> MutexGuard<'_, Desk> {
-    desk.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(pool: &Shared) -> MutexGuard<'_, ClientPool> {
+    pool.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts the pace maker, which starts the clients.
+/// Starts the pacer, which starts the clients.
 pub(super) fn start<C: Caller>(
     load: &Arc<Load<C>>,
     clients: Vec<LoadClient>,
     rate: f64,
 ) -> anyhow::Result<JoinSet<()>> {
     let schedule = Schedule::new(rate, Arrivals::Poisson, 0, 1, load.workload.seed)?;
-    let mut pace_maker = JoinSet::new();
+    let mut pacer = JoinSet::new();
     let load = Arc::clone(load);
     let runtime = Handle::current();
-    pace_maker.spawn(async move {
-        // Sites take the scheduled moments in turn, so each has its own clients and its own queue.
-        let mut desks: Vec<Option<Shared>> = vec![None; load.groups.sites().len().max(1)];
+    pacer.spawn(async move {
+        // Operations are assigned to sites round-robin; each site has its own clients and queue.
+        let mut pools: Vec<Option<Shared>> = vec![None; load.groups.sites().len().max(1)];
         for client in open_all(&load, clients).await {
             let site = load.groups.site_of(client.number).unwrap_or_default();
-            lock(desks[site].get_or_insert_default()).free.push(client);
+            lock(pools[site].get_or_insert_default()).free.push(client);
         }
-        // It has a thread of its own: the runtime's timers have a resolution of a millisecond, which would be
-        // most of the latency measured.
-        // Nothing is sent on the channel. It closes when this task is dropped, because the run was interrupted or broke
-        // off: a thread does not end with the task that waits for it.
+        // The pacer needs its own thread: the runtime's timers have a resolution of a millisecond,
+        // which would dominate the measured latency. Nothing is sent on the channel. It closes when
+        // this task is dropped because the run was interrupted or aborted, and so stops the thread.
         let (_running, stopped) = channel();
         let paced = tokio::task::spawn_blocking(move || {
-            keep_pace(&load, &desks, schedule, &stopped, &runtime)
+            keep_pace(&load, &pools, schedule, &stopped, &runtime)
         });
         if let Ok(clients) = paced.await {
             clients.join_all().await;
         }
     });
-    Ok(pace_maker)
+    Ok(pacer)
 }
 
-/// Opens the sessions of all clients at once.
+/// Opens the sessions of all clients concurrently.
 pub(super) async fn open_all<C: Caller>(
     load: &Arc<Load<C>>,
     clients: Vec<LoadClient>,
@@ -125,36 +126,36 @@ pub(super) async fn open_all<C: Caller>(
 /// Starts a client at every scheduled moment within the window, until `stopped` is closed or too many operations wait.
 fn keep_pace<C: Caller>(
     load: &Arc<Load<C>>,
-    desks: &[Option<Shared>],
+    pools: &[Option<Shared>],
     schedule: Schedule,
     stopped: &Receiver<()>,
     runtime: &Handle,
 ) -> JoinSet<()> {
     let mut clients = JoinSet::new();
     let moments = schedule.take_while(|moment| *moment < load.window.end());
-    for (intended, desk) in moments.zip(desks.iter().cycle()) {
+    for (intended, pool) in moments.zip(pools.iter().cycle()) {
         // A generator on another machine runs the clients of that site, from the same schedule.
-        let Some(desk) = desk else { continue };
+        let Some(pool) = pool else { continue };
         let wait = intended.saturating_sub(load.now());
         if stopped.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
             break;
         }
         load.records.issue(0, intended);
         let free = {
-            let mut desk = lock(desk);
-            let free = desk.free.pop();
+            let mut pool = lock(pool);
+            let free = pool.free.pop();
             if free.is_none() {
-                if !load.backlog.has_room(desk.waiting.len() * desks.len()) {
-                    // The clients would go on for minutes.
-                    desk.waiting = VecDeque::new();
+                if !load.backlog.has_room(pool.waiting.len() * pools.len()) {
+                    // Drop the backlog, or the clients would work on it for minutes.
+                    pool.waiting = VecDeque::new();
                     break;
                 }
-                desk.waiting.push_back(intended);
+                pool.waiting.push_back(intended);
             }
             free
         };
         if let Some(client) = free {
-            let work = serve(Arc::clone(load), Arc::clone(desk), client, intended);
+            let work = serve(Arc::clone(load), Arc::clone(pool), client, intended);
             clients.spawn_on(work, runtime);
         }
         // Finished tasks are collected regularly, or they would accumulate.
@@ -163,10 +164,10 @@ fn keep_pace<C: Caller>(
     clients
 }
 
-/// Does the operation of one moment, then those that wait.
+/// Performs one scheduled operation, then any that are queued.
 async fn serve<C: Caller>(
     load: Arc<Load<C>>,
-    desk: Shared,
+    pool: Shared,
     mut client: LoadClient,
     mut intended: Duration,
 ) {
@@ -174,11 +175,11 @@ async fn serve<C: Caller>(
     load.records.late(client.number, intended, by);
     loop {
         load.perform(&mut client, intended).await;
-        let mut desk = lock(&desk);
-        match desk.waiting.pop_front() {
+        let mut pool = lock(&pool);
+        match pool.waiting.pop_front() {
             Some(next) => intended = next,
             None => {
-                desk.free.push(client);
+                pool.free.push(client);
                 return;
             }
         }

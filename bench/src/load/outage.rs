@@ -5,16 +5,17 @@ use std::{
     time::Duration,
 };
 
-/// A client that starts an operation within this time after its last one has waited without a break.
+/// A client that starts an operation within this time of its previous one counts as waiting
+/// continuously.
 const NO_BREAK: Duration = Duration::from_millis(10);
 
-/// For each fault, how long service was away. Service is back when every group serves. Moments are since the start of
-/// the run.
+/// Tracks the outage after each fault. An outage ends when every group serves again. Times are
+/// relative to the start of the run.
 ///
-/// A fault that takes effect at once, such as a kill, is followed by one outage: it lasts until an operation is done that
-/// began later. A fault that takes a while, such as a restart, interrupts service at any moment after its beginning, and
-/// operations go on before and after. Its outage is the longest time in which a group did nothing although it was asked
-/// to.
+/// A fault with immediate effect, such as a kill, causes one outage, which lasts until an operation
+/// that began after the fault completes. A fault with delayed effect, such as a restart, may
+/// interrupt service at any later time. Its outage is the longest period in which a group completed
+/// nothing although it had requests.
 ///
 /// An outage is what the measured clients experience. A probe at a surviving node may succeed while
 /// all of them still wait for a dead node; the outage then lasts until one of them is served.
@@ -23,12 +24,12 @@ pub struct Outages {
     outages: Mutex<Vec<Outage>>,
 }
 
-/// When service was away after a fault.
+/// A period of unavailability after a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Away {
-    /// Since when.
+    /// Its start.
     pub since: Duration,
-    /// For how long.
+    /// Its duration.
     pub lasted: Duration,
 }
 
@@ -40,7 +41,7 @@ struct Outage {
 
 #[derive(Clone, Copy, Default)]
 struct Moments {
-    /// When a fault that takes a while began.
+    /// When a fault with delayed effect began.
     began: Option<Duration>,
     /// When it had taken effect.
     struck: Option<Duration>,
@@ -48,22 +49,23 @@ struct Moments {
     next: Option<Duration>,
 }
 
-/// What a group has done since a fault.
+/// A group's activity since a fault.
 #[derive(Clone, Default)]
 struct Service {
-    /// When it did an operation that began after the fault.
+    /// When it first completed an operation that began after the fault.
     back: Option<Duration>,
-    /// The end of its last operation, and the longest time before one.
+    /// When its last operation completed. `longest` is the longest outage so far.
     last: Duration,
     longest: Away,
-    /// Times without a done operation that are longer than `longest`: perhaps nobody asked for one, or an operation that
-    /// began then has yet to end.
+    /// Gaps between completions that are longer than `longest`. They are not yet known to be
+    /// outages: there may have been no requests, or an operation that began then may still be in
+    /// flight.
     silent: Vec<Away>,
-    /// When the first operation began that was given up since the last one that was done.
+    /// The earliest start of an operation that failed since the last completion.
     asked: Option<Duration>,
-    /// When an operation began that was not done, the latest such moment.
+    /// The latest start of an operation that failed.
     undone: Option<Duration>,
-    /// When its client gave up an operation, the latest such moment.
+    /// The latest time at which a client gave up an operation.
     given_up: Option<Duration>,
     /// Until when measured clients kept waiting after `back`.
     clients_waited: Option<Duration>,
@@ -97,7 +99,7 @@ impl Service {
             self.back = Some(self.back.map_or(ended, |back| back.min(ended)));
         }
         let Some(began) = fault.began else { return };
-        // Once service was back, the next fault has an outage of its own.
+        // After service has resumed, further gaps belong to the next fault.
         let until = match (fault.next, self.back) {
             (Some(next), Some(back)) => ended.min(next.max(back)),
             _ => ended,
@@ -125,13 +127,13 @@ impl Service {
 }
 
 impl Outage {
-    /// Whether service was away when the run ended.
+    /// Whether the outage still lasted when the run ended.
     fn is_open(&self) -> bool {
         let Moments { began, next, .. } = self.moments;
         self.groups.iter().any(|group| match began {
             None => group.back.is_none(),
             Some(_) if group.back.is_some() => next.is_none() && group.undone > Some(group.last),
-            // It may have taken effect when no client asked for anything any more.
+            // The fault may have taken effect after the clients had stopped.
             Some(began) => group.given_up > Some(group.last.max(began)),
         })
     }
@@ -173,7 +175,8 @@ impl Outages {
         self.faults == 0
     }
 
-    /// A fault begins that takes a while. [`struck`](Self::struck) follows when it has taken effect.
+    /// Records the start of a fault with delayed effect. Call [`struck`](Self::struck) once it has
+    /// taken effect.
     pub fn begins(&self, fault: usize, at: Duration) {
         let mut outages = self.lock();
         follows(&mut outages, at);
@@ -205,7 +208,8 @@ impl Outages {
         }
     }
 
-    /// A client has given up an operation of a group, or a coordinator has done so because other nodes were silent.
+    /// Records that a client gave up an operation, or that a coordinator aborted it because other
+    /// nodes did not respond.
     pub fn undone(&self, group: usize, started: Duration, ended: Duration) {
         for outage in self.lock().iter_mut() {
             let service = &mut outage.groups[group];
@@ -232,7 +236,7 @@ impl Outages {
         groups.all(|service| service.back.is_some())
     }
 
-    /// When service was away because of a fault; none when it was still away at the end.
+    /// The outage that a fault caused; `None` if it had not ended by the end of the run.
     pub fn away(&self, fault: usize) -> Option<Away> {
         self.lock()[fault].away()
     }
@@ -248,7 +252,7 @@ impl Outages {
     }
 }
 
-/// Another fault follows those before.
+/// Records the start of a new fault as the `next` of all earlier ones.
 fn follows(outages: &mut [Outage], at: Duration) {
     let moments = outages.iter_mut().map(|outage| &mut outage.moments);
     for earlier in moments.filter(|moments| moments.struck.is_some()) {
@@ -329,7 +333,7 @@ mod tests {
         assert_eq!(lasted(&outages, 0), Some(ms(80)));
     }
 
-    /// The old leader goes on for a while, so its next operation does not end the outage.
+    /// The old leader keeps serving for a while, so its next operation does not end the outage.
     #[test]
     fn the_outage_of_a_fault_that_takes_a_while_is_the_longest_time_without_an_operation() {
         let outages = Outages::new(1, 1);

@@ -17,32 +17,33 @@ use tokio::{
     time::{Instant, interval},
 };
 
-/// Bytes of values under way at the same time: enough to share every sync, too few to fill queues.
-const BYTES_UNDER_WAY: usize = 1 << 20;
+/// Bytes of values in flight: enough to batch syncs, too few to fill queues.
+const BYTES_IN_FLIGHT: usize = 1 << 20;
 
-/// How many values of this size may be under way at the same time.
-pub(super) fn under_way(payload: usize) -> usize {
-    (BYTES_UNDER_WAY / payload.max(1)).max(1)
+/// How many values of this size may be in flight.
+pub(super) fn max_in_flight(payload: usize) -> usize {
+    (BYTES_IN_FLIGHT / payload.max(1)).max(1)
 }
 
-/// Time-out of one write. It is long because a disk may be busy, and a repeated write would make it busier.
-const ONE_WITHIN: Duration = Duration::from_secs(40);
-/// Values under way at the same time.
+/// Timeout of one write. It is long because a disk may be busy, and a repeated write would make it
+/// busier.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The maximum number of writes in flight.
 const CLIENTS_MAX: usize = 256;
 /// A key that no client uses.
-const NOBODYS: u64 = u64::MAX;
+const UNUSED_KEY: u64 = u64::MAX;
 /// Interval at which progress is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without any progress after which the preload has failed.
-const STANDSTILL: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the whole preload.
-const WITHIN: Duration = Duration::from_secs(180);
-/// From then on the pace shows whether that is enough.
+const PRELOAD_TIMEOUT: Duration = Duration::from_secs(180);
+/// After this long, the rate so far is used to predict whether the time limit will be met.
 const PACE_AFTER: Duration = Duration::from_secs(20);
 
-/// Whether not even half of the keys would be written in time at this pace, which may still rise.
+/// Whether the current rate, which may still rise, would write fewer than half of the keys in time.
 fn is_far_too_slow(written: u64, keys: u64, elapsed: Duration) -> bool {
-    let expected = keys as f64 * elapsed.as_secs_f64() / WITHIN.as_secs_f64();
+    let expected = keys as f64 * elapsed.as_secs_f64() / PRELOAD_TIMEOUT.as_secs_f64();
     elapsed >= PACE_AFTER && (written as f64) < expected / 2.0
 }
 
@@ -52,14 +53,14 @@ pub fn is_needed<C>(load: &Load<C>) -> bool {
     reads && load.workload.read_ratio > 0.0
 }
 
-/// Has the cluster do one operation of the run's payload size.
+/// Tries one operation of the run's payload size.
 ///
 /// # Errors
-/// When the nodes would refuse such an operation every time; with their reason.
+/// If the nodes would always reject such an operation, with their reason.
 pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
     let mut client = load.client(u32::MAX - 1)?;
     load.open(&mut client).await;
-    load.store(&mut client, NOBODYS).await;
+    load.store(&mut client, UNUSED_KEY).await;
     // Any other result would also occur in the run, where it is counted.
     match load.refusals.for_good() {
         Some(why) => Err(refused(load.workload.payload, why)),
@@ -70,20 +71,21 @@ pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
 /// Writes every key once.
 ///
 /// # Errors
-/// When a write is refused for good, or it takes too long or certainly would.
+/// If a write is permanently rejected, or the preload is too slow.
 pub async fn fill<C: Caller>(
     load: &Arc<Load<C>>,
     mut written_so_far: impl FnMut(u64),
 ) -> anyhow::Result<()> {
     let keys = load.workload.keys;
-    let clients = under_way(load.workload.payload).min(CLIENTS_MAX);
+    let clients = max_in_flight(load.workload.payload).min(CLIENTS_MAX);
     let clients = clients.min(keys as usize) as u32;
     let (next, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
     for number in 0..clients {
-        // Client numbers that no measured client has: they are part of what makes a value unique.
+        // Use client numbers that no measured client has. They are part of what makes a value
+        // unique.
         let mut client = load.client(u32::MAX - 2 - number)?;
-        client.timeout = Some(ONE_WITHIN);
+        client.timeout = Some(WRITE_TIMEOUT);
         let (load, next) = (Arc::clone(load), Arc::clone(&next));
         let written = Arc::clone(&written);
         writers.spawn(async move {
@@ -103,7 +105,7 @@ pub async fn fill<C: Caller>(
         });
     }
     let began = Instant::now();
-    let (mut looks, mut before, mut moved) = (interval(LOOK_EVERY), 0, began);
+    let (mut looks, mut before, mut moved) = (interval(PROGRESS_INTERVAL), 0, began);
     loop {
         tokio::select! {
             ended = writers.join_next() => match ended {
@@ -117,16 +119,16 @@ pub async fn fill<C: Caller>(
                 }
                 written_so_far(now);
                 let elapsed = began.elapsed();
-                if moved.elapsed() > STANDSTILL
-                    || elapsed > WITHIN
+                if moved.elapsed() > STALL_TIMEOUT
+                    || elapsed > PRELOAD_TIMEOUT
                     || is_far_too_slow(now, keys, elapsed)
                 {
                     let bytes = keys.saturating_mul(load.workload.payload as u64) >> 20;
                     bail!(
                         "the keys that are to be read could not be written: {now} of {keys} after {} s, and {} s is the \
-                         limit; all would be {bytes} MiB a node, so ask for fewer --keys or a smaller --payload",
+                         limit; all would be {bytes} MiB per node, so use fewer --keys or a smaller --payload",
                         elapsed.as_secs(),
-                        WITHIN.as_secs()
+                        PRELOAD_TIMEOUT.as_secs()
                     );
                 }
             }
@@ -144,13 +146,13 @@ impl<C: Caller> Load<C> {
         let (outcome, answer) = self
             .ask(client, started, group, client.sequence(), body)
             .await;
-        // The clock starts anew after the preload.
+        // The run's clock starts after the preload.
         let moments = (Duration::ZERO, Duration::ZERO);
         // Probes write the key that no client uses, so the checker must not see it.
-        if key != NOBODYS && question.transaction.is_some() {
+        if key != UNUSED_KEY && question.transaction.is_some() {
             self.records
                 .transacted(client.number, &question, moments, outcome, answer.as_ref());
-        } else if key != NOBODYS {
+        } else if key != UNUSED_KEY {
             let result = answer.as_ref().and_then(crate::app::kv::result);
             self.records
                 .remember(client.number, question.operation, moments, outcome, result);
@@ -159,9 +161,7 @@ impl<C: Caller> Load<C> {
     }
 }
 
-/// An error that the nodes refuse such operations, with their reason.
+/// The error for operations that the nodes always reject.
 fn refused(payload: usize, why: &str) -> anyhow::Error {
-    anyhow!(
-        "operations with values of {payload} bytes are refused: {why}; ask for a smaller --payload"
-    )
+    anyhow!("operations with values of {payload} bytes are refused: {why}; use a smaller --payload")
 }

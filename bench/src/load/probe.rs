@@ -8,11 +8,11 @@ use consensus_core::{NodeId, Sequence};
 use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
-/// A cluster that serves answers its first operation within this time and the slack of its links; otherwise
-/// another node is tried.
-const SERVED_WITHIN: Duration = Duration::from_millis(500);
-/// Between two probes: the precision of an outage.
-const EVERY: Duration = Duration::from_millis(10);
+/// Timeout for the first operation, in addition to the slack of the links. After it another node is
+/// tried.
+const SERVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval between probes, which is the resolution of an outage.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// Groups or shards that are probed at the same time; the others follow in turn.
 const PARTS: usize = 8;
 
@@ -44,12 +44,13 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
             });
         }
         while probes.try_join_next().is_some() {}
-        sleep(EVERY).await;
+        sleep(PROBE_INTERVAL).await;
     }
-    // Probes under way are abandoned.
+    // Probes in flight are abandoned.
 }
 
-/// Whether the cluster serves: whether in every group and shard the node to which clients send does an operation.
+/// Whether the cluster is serving: in every group and shard, the node that clients call completes
+/// an operation.
 pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
     let mut parts = JoinSet::new();
     for part in 0..load.groups.parts() {
@@ -57,7 +58,7 @@ pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
         parts.spawn(async move {
             let group = load.groups.serving(part);
             let replica = load.groups.preferred(group);
-            let served = once(&load, replica, part, SERVED_WITHIN + load.slack).await;
+            let served = once(&load, replica, part, SERVE_TIMEOUT + load.slack).await;
             if !served {
                 load.groups.router(group).away_from(replica.node);
             }

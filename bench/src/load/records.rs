@@ -35,12 +35,12 @@ pub struct Begun {
     pub operation: Option<kv::Operation>,
 }
 
-/// How many operations, including the warm-up, were certainly carried out, and how many perhaps.
+/// How many operations, including the warm-up, were certainly executed, and how many possibly.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transfers {
-    /// Certainly.
+    /// Certainly executed.
     pub done: u64,
-    /// Perhaps.
+    /// Possibly executed.
     pub open: u64,
     /// The same two numbers of transfers for each account. Counted for the checker only.
     pub accounts: BTreeMap<u64, (u64, u64)>,
@@ -54,7 +54,7 @@ pub struct ClientRecords {
     /// Measured reads that were answered without a value.
     found_nothing: u64,
     history: Option<Vec<Entry>>,
-    /// The same of transactions on shards.
+    /// The history of transactions on shards.
     transactions: Option<Vec<serializable::Entry>>,
     /// Kept only by a load generator on another machine.
     journal: Option<Vec<u8>>,
@@ -98,7 +98,7 @@ impl ClientRecords {
         self.history.as_deref()
     }
 
-    /// A description of answers that no checker can read, if there are any.
+    /// Describes the responses that cannot be decoded, if there are any.
     pub fn unreadable(&self) -> Option<String> {
         let entries = self.history.iter().flatten();
         let mut unreadable = entries.filter(|entry| entry.is_unreadable());
@@ -169,7 +169,7 @@ impl ClientRecords {
             return;
         };
         let (returned, outcome) = match outcome {
-            // Certainly not carried out, so it is not part of the history.
+            // Certainly not executed, so it is not part of the history.
             Outcome::Failed | Outcome::Aborted => return,
             Outcome::Done => (Some(time(ended)), result.map(brief_result)),
             Outcome::Timeout | Outcome::Unknown => (None, None),
@@ -184,8 +184,8 @@ impl ClientRecords {
     }
 }
 
-/// All shards. Clients share a few of them: they rarely wait for each other, and not every client needs a
-/// histogram.
+/// The records, sharded by client: enough shards to avoid lock contention, without a histogram per
+/// client.
 pub struct RecordShards {
     shards: Vec<Mutex<ClientRecords>>,
     /// Whether there are histories.
@@ -256,7 +256,7 @@ impl RecordShards {
             .record(client, Event::Late { intended, by });
     }
 
-    /// An operation has ended. `result` is its answer, when it was done.
+    /// Records the end of an operation. `result` is its response, if it completed.
     pub fn end(
         &self,
         begun: Begun,
@@ -267,7 +267,7 @@ impl RecordShards {
         self.shard(begun.client).end(begun, ended, outcome, result);
     }
 
-    /// A key was written before the run began, or read after it. Only the checker has to know this.
+    /// Records a preload write or a final read, for the checker only.
     pub fn remember(
         &self,
         client: u32,
@@ -280,7 +280,7 @@ impl RecordShards {
             .remember(client, operation, moments, outcome, result);
     }
 
-    /// A transfer between the accounts of this number has ended. Only the checker has to know this.
+    /// Records the outcome of a transfer, for the checker only.
     pub fn transferred(&self, client: u32, account: u64, outcome: Outcome) {
         let effects = effects(outcome);
         if self.checks && effects != (0, 0) {
@@ -289,7 +289,8 @@ impl RecordShards {
         }
     }
 
-    /// A transaction on shards has ended. Only the checker has to know this; other operations are ignored.
+    /// Records the outcome of a transaction on shards, for the checker only. Ignores other
+    /// operations.
     pub fn transacted(
         &self,
         client: u32,
@@ -378,7 +379,7 @@ impl RecordShards {
     }
 }
 
-/// How many operations with this outcome were certainly carried out, and how many perhaps.
+/// How many operations this outcome counts as certainly executed, and how many as possibly.
 const fn effects(outcome: Outcome) -> (u64, u64) {
     match outcome {
         Outcome::Done => (1, 0),

@@ -1,4 +1,4 @@
-//! Reasons of refusals, so that a run without any done operation can name one.
+//! Collects the reasons for rejections, so that a run without any completed operation can name one.
 
 use consensus_core::sorted::SortedMap;
 use std::{
@@ -14,23 +14,23 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// A refusal that may be temporary.
+    /// Records a rejection that may be temporary.
     pub fn note(&self, why: &impl Display) {
         *self.lock().entry(why.to_string()).or_default() += 1;
     }
 
-    /// A refusal that the same operation would get every time.
+    /// Records a rejection that the same operation would always get.
     pub fn note_for_good(&self, why: &impl Display) {
         self.note(why);
         self.for_good.get_or_init(|| why.to_string());
     }
 
-    /// The first permanent refusal.
+    /// The first permanent rejection.
     pub fn for_good(&self) -> Option<&str> {
         self.for_good.get().map(String::as_str)
     }
 
-    /// The most common refusal.
+    /// The most common rejection.
     pub fn most_common(&self) -> Option<String> {
         let often = self.lock();
         let most = often.iter().max_by_key(|(_, times)| **times)?;

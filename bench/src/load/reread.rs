@@ -1,11 +1,11 @@
-//! Reads for the linearizability checker after the load: every key that was written, once. A load that only writes would
-//! otherwise show nothing that a lost write contradicts. They are in no figure.
+//! Reads every written key once after the load, for the linearizability checker. Otherwise a
+//! write-only history could not reveal a lost write. These reads are not measured.
 
 use super::{
     Load,
     attempt::{Caller, TRIES},
     client::LoadClient,
-    preload::under_way,
+    preload::max_in_flight,
 };
 use crate::recorder::Outcome;
 use bytes::Bytes;
@@ -23,28 +23,29 @@ use tokio::{
 
 /// Client numbers that neither the load nor the preload has.
 const READER: u32 = u32::MAX - 20_000;
-/// Readers after a load of fewer clients: enough to share round trips and syncs, too few to fill queues.
+/// The minimum number of readers: enough to batch round trips and syncs, too few to fill queues.
 const READERS: u32 = 128;
-/// A read that takes longer, also than the slack of the links, is repeated, perhaps at another node.
-const TRY_WITHIN: Duration = Duration::from_secs(2);
-/// Pause before that.
+/// Timeout for one attempt, in addition to the slack of the links. The read is then retried,
+/// possibly at another node.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before a retry.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
 /// Interval at which progress is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What all readers share.
 struct Reading {
     keys: Vec<Bytes>,
     next: AtomicUsize,
-    /// For each group, whether it did not answer in time. Its other keys are not waited for.
+    /// For each group, whether it timed out. Its remaining keys are then skipped.
     silent: Vec<AtomicBool>,
-    /// How long a group may take to answer: it may have to elect a leader first.
+    /// Timeout for a group, which may have to elect a leader first.
     within: Duration,
 }
 
-/// Reads all keys that were written, and says now and then how many of how many it has begun. Returns how many could not be
-/// read, if any: `7 of 40 keys`.
+/// Reads all written keys, and periodically calls `at` with the number begun and the total.
+/// Describes those that could not be read: `7 of 40 keys`.
 ///
 /// # Errors
 /// When the workload is invalid.
@@ -62,13 +63,14 @@ pub async fn read_written<C: Caller>(
         within,
     });
     let mut readers = JoinSet::new();
-    // The cluster has served as many clients. Long values would wait for each other until all came too late.
+    // The cluster has already served this many clients. Large values need fewer readers, or they
+    // would all queue until they time out.
     let side_by_side = load.clients.max(READERS) as usize;
-    let side_by_side = side_by_side.min(under_way(load.workload.payload));
+    let side_by_side = side_by_side.min(max_in_flight(load.workload.payload));
     for reader in 0..side_by_side.min(count) {
         let mut client = load.client(READER - reader as u32)?;
         let tries = if client.keeps_session() { TRIES } else { 1 };
-        let timeout = tries * TRY_WITHIN + load.slack;
+        let timeout = tries * ATTEMPT_TIMEOUT + load.slack;
         client.timeout = Some(timeout.max(load.window.timeout));
         let (load, reading) = (Arc::clone(load), Arc::clone(&reading));
         readers.spawn(async move {
@@ -83,12 +85,12 @@ pub async fn read_written<C: Caller>(
     Ok((unread > 0).then(|| format!("{unread} of {count} keys")))
 }
 
-/// Adds up what all readers could not read, and calls `look` now and then.
+/// Sums the readers' counts of unread keys, and calls `look` periodically.
 pub(super) async fn sum(
     mut readers: JoinSet<usize>,
     mut look: impl FnMut(),
 ) -> anyhow::Result<usize> {
-    let (mut looks, mut unread) = (interval(LOOK_EVERY), 0);
+    let (mut looks, mut unread) = (interval(PROGRESS_INTERVAL), 0);
     loop {
         tokio::select! {
             ended = readers.join_next() => match ended {
@@ -101,7 +103,7 @@ pub(super) async fn sum(
 }
 
 impl<C: Caller> Load<C> {
-    /// Reads a key, and records that for the checker only. Returns whether there was an answer.
+    /// Reads a key, and records it for the checker only. Returns whether that succeeded.
     async fn reread(&self, client: &mut LoadClient, key: &Bytes, reading: &Reading) -> bool {
         let until = self.now() + reading.within;
         loop {

@@ -50,15 +50,16 @@ impl Router {
         self.preferred.store(node.0, Relaxed);
     }
 
-    /// `node` has carried out an operation.
+    /// Records that `node` executed an operation.
     pub fn answered(&self, node: NodeId, now: Duration) {
         if node == self.preferred() {
             self.answered.store(now.as_micros() as u64, Relaxed);
         }
     }
 
-    /// `node` did not answer an operation from `sent` until `now`. Clients move on, unless it has answered others of
-    /// late: it is slow then, and to ask the other nodes, which send them back, would make it slower.
+    /// Records that an operation sent to `node` at `sent` timed out. Clients move on, unless the
+    /// node has recently responded to others. In that case it is only slow, and redirects from
+    /// other nodes would slow it further.
     pub fn timed_out(&self, node: NodeId, sent: Duration, now: Duration) {
         let lately = (sent + now) / 2;
         if Duration::from_micros(self.answered.load(Relaxed)) < lately {
@@ -66,7 +67,7 @@ impl Router {
         }
     }
 
-    /// `node` did not answer: clients move on to the next one, unless another client has already moved.
+    /// Moves clients from `node` to the next node, unless another client has already moved them.
     pub fn away_from(&self, node: NodeId) {
         let next = node.0 % self.nodes() + 1;
         // Losing this race is fine: another client has moved on from the same node.
@@ -75,7 +76,7 @@ impl Router {
             .compare_exchange(node.0, next, Relaxed, Relaxed);
     }
 
-    /// `node` answered that `leader` leads, or that it does not know the leader.
+    /// Follows a redirect from `node`, or moves on if it names no valid leader.
     pub fn redirected(&self, node: NodeId, leader: Option<NodeId>) {
         match leader {
             Some(leader) if (1..=self.nodes()).contains(&leader.0) && leader != node => {

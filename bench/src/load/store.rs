@@ -1,8 +1,9 @@
 //! Transactions over shards: what clients send, and what the checker learns from the answers.
 //!
-//! A transaction is that of plain two-phase commit: it changes an account of every bank, and carries a note. There each
-//! node is a bank; here the accounts are keys, and a hash decides which shards have them. Every change appends the number
-//! of its transaction to the account, so that a later read shows all changes in their order.
+//! A transaction does the same work as in plain two-phase commit: it changes one account at every
+//! bank, and carries a note. There each node is a bank; here accounts are keys, hashed to shards.
+//! Every change appends its transaction's number to the account, so that a later read shows all
+//! changes in order.
 
 use crate::{app::kv as app, recorder::Outcome};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use consensus_core::{
     sorted::SortedSet,
 };
 
-/// Banks at most: as many as there can be nodes.
+/// The maximum number of banks, which is that of nodes.
 const BANKS_MAX: u64 = 32;
 
 /// The accounts of one number: one at each bank.
@@ -52,7 +53,7 @@ impl Accounts {
             key,
             value: value.clone(),
         });
-        // At the shard of the first account, so that the note concerns no other one.
+        // Put the note on the first account's shard, so that it involves no additional shard.
         let shard = place(&key(self.number, 0), self.shards);
         let note = Step::Put {
             key: key_at(shard, self.number, self.shards),
@@ -94,7 +95,7 @@ fn key(number: u64, bank: u16) -> Bytes {
         .into()
 }
 
-/// A key at a shard that is no account.
+/// A key on this shard that is not an account.
 fn key_at(shard: usize, number: u64, shards: u16) -> Bytes {
     let keys = (BANKS_MAX as u16..).map(|extra| key(number, extra));
     let mut fitting = keys.filter(|key| place(key, shards) == shard);
@@ -105,7 +106,7 @@ fn place(key: &[u8], shards: u16) -> usize {
     usize::from(shard_of(key, shards).0) - 1
 }
 
-/// The outcome that an answer counts as.
+/// Classifies a response.
 pub(super) fn outcome(answer: &Answer) -> Outcome {
     let Answer::Done(body) = answer else {
         return app::outcome(answer);
@@ -113,7 +114,7 @@ pub(super) fn outcome(answer: &Answer) -> Outcome {
     match store::Outcome::decode(body.clone()) {
         Ok(store::Outcome::Refused { .. }) => Outcome::Aborted,
         Ok(store::Outcome::Committed { .. } | store::Outcome::Values { .. }) => Outcome::Done,
-        // The system answered, but with bytes that are no outcome.
+        // The response cannot be decoded.
         _ => Outcome::Failed,
     }
 }
@@ -124,7 +125,8 @@ impl Transaction {
         self.accounts.concerned()
     }
 
-    /// What the checker has to know. None when it certainly had no effect, and for reads without an answer.
+    /// The entry for the checker. `None` if the transaction certainly had no effect, or is a read
+    /// without a response.
     pub fn entry(
         self,
         (invoked, ended): (Time, Time),

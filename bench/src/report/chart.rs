@@ -182,8 +182,8 @@ fn times(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
     range.log_scale().with_key_points(labels.to_vec())
 }
 
-/// Response time over the percentile. Each further nine has as much room as the one before. `None` when no
-/// run has a readable histogram.
+/// Response time by percentile, on an axis where each further nine takes the same width. `None` if
+/// no run has a readable histogram.
 #[inline]
 pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
     let curves: Vec<_> = runs

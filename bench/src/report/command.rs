@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// The flags of a command with their values; of a joined report those of all its commands. Quotes are left out: reports of
-/// older versions have none.
+/// A command's flags with their values; for a joined report, those of all its commands. Quotes are
+/// dropped, because older reports have none.
 #[doc(hidden)]
 #[must_use]
 pub fn flags_of(command: &str) -> BTreeSet<(&str, String)> {

@@ -15,15 +15,16 @@ use crate::{
 use comfy_table::{Cell, CellAlignment, Table, presets};
 use metric::{METRICS, Metric};
 
-/// Of the intervals. Many metrics are compared at once, so each needs a higher confidence than one alone.
+/// The confidence level of the intervals. It is high because many metrics are compared together.
 const CONFIDENCE: f64 = 0.99;
 /// A difference smaller than this share is too small to act on.
-const NOTHING: f64 = 0.02;
-/// With fewer repetitions on either side nothing shows how much runs differ by themselves. The interval then comes from
-/// the seconds of the runs, and only a difference counts that is too large for two single runs of one system.
+const NEGLIGIBLE: f64 = 0.02;
+/// With fewer repetitions on either side, the variance between runs is unknown. The interval is
+/// then computed from per-second samples, and a difference counts only if it is too large to be
+/// noise between two single runs.
 const REPETITIONS: usize = 5;
-/// When the ratio of the whole runs lies further than this share outside the interval of their seconds, it is reported
-/// in place of the ratio of the seconds.
+/// If the ratio of the whole runs is more than this fraction outside the per-second interval, it is
+/// reported instead of the per-second ratio.
 const FAR: f64 = 0.1;
 /// Seed of the resampling, so that a comparison can be repeated.
 const SEED: u64 = 1;
@@ -47,8 +48,8 @@ pub struct Difference {
     pub what: String,
     /// Name of the metric.
     pub metric: &'static str,
-    /// The second report's median divided by the first's: that of the runs, or of their seconds where these show the
-    /// same. Infinite for an outage that did not end.
+    /// The second report's median divided by the first's: of the runs, or of their per-second
+    /// samples if those agree. Infinite for an outage that did not end.
     pub ratio: Estimate,
     /// Repetitions that measured it, in the first and in the second report.
     pub repetitions: (usize, usize),
@@ -69,7 +70,7 @@ impl Difference {
         self.call != Call::Open && side(&self.ratio).is_none()
     }
 
-    /// What has run.
+    /// The name of the algorithm or baseline.
     fn name(&self) -> &str {
         // Every title begins with it.
         let end = self.what.find(',').unwrap_or(self.what.len());
@@ -77,16 +78,16 @@ impl Difference {
     }
 }
 
-/// Whether this is one of our algorithms, and not a baseline or a system beside which `peers` measures them.
+/// Whether this is one of our algorithms, and not a baseline or another system measured by `peers`.
 fn is_ours(name: &str) -> bool {
     Baseline::named(name).is_none() && name != "etcd"
 }
 
 /// The side of 1 on which a ratio certainly lies, if its interval shows that.
 fn side(ratio: &Estimate) -> Option<Side> {
-    if ratio.value > 1.0 + NOTHING && ratio.is_above(1.0 + NOTHING) {
+    if ratio.value > 1.0 + NEGLIGIBLE && ratio.is_above(1.0 + NEGLIGIBLE) {
         Some(Side::More)
-    } else if ratio.value < 1.0 - NOTHING && ratio.is_below(1.0 - NOTHING) {
+    } else if ratio.value < 1.0 - NEGLIGIBLE && ratio.is_below(1.0 - NEGLIGIBLE) {
         Some(Side::Less)
     } else {
         None
@@ -158,7 +159,8 @@ impl Comparison {
             }
         }
         searched::compare(first, second, &mut comparison);
-        // Baselines show the machine. Alone, their "better" would pass for a result about algorithms.
+        // Baselines measure the machine. On their own, a "better" would be mistaken for a result
+        // about the algorithms.
         let is_baseline = |difference: &Difference| Baseline::named(difference.name()).is_some();
         let mut runs = first.runs.iter().chain(&second.runs);
         if !comparison.is_empty()
@@ -179,9 +181,9 @@ impl Comparison {
         self.differences.is_empty()
     }
 
-    /// What is worse than any figure: runs of the second report that are invalid and were valid in the first, or broke a
-    /// safety property and did not in the first; and searches that no longer find a rate. Baselines and other systems are left
-    /// out: they show the machine.
+    /// Regressions that no figure captures: runs that became invalid or newly violate a safety
+    /// property, and searches that no longer find a rate. Baselines and other systems are ignored,
+    /// because they measure the machine.
     #[must_use]
     pub fn spoilt(first: &Report, second: &Report) -> Vec<String> {
         let (ours, theirs) = (groups(first), groups(second));
@@ -189,7 +191,7 @@ impl Comparison {
         let spoilt = compared.filter(|b| {
             let was_better = |a: &&Group<'_>| match b.is_safe() {
                 true => !b.is_valid() && a.is_valid() && a.is_safe(),
-                // However well the first was measured.
+                // This applies even if the first run was invalid.
                 false => a.is_safe(),
             };
             let mut before = ours.iter().filter(was_better);
@@ -203,8 +205,8 @@ impl Comparison {
         spoilt.map(named).chain(lost).collect()
     }
 
-    /// The differences that are certainly worse, and by more than `share`, such as 0.05. Baselines and other systems are left
-    /// out: they show the machine.
+    /// The differences that are certainly worse by more than `share`, such as 0.05. Baselines and
+    /// other systems are ignored, because they measure the machine.
     pub fn worse_by(&self, share: f64) -> impl Iterator<Item = &Difference> {
         self.differences
             .iter()
@@ -301,8 +303,8 @@ impl Comparison {
     }
 }
 
-/// Whether all runs of both had the same rate. Those at a share of a searched rate may not, and their latencies then say
-/// nothing about the system.
+/// Whether all runs of both groups had the same rate. Runs at a fraction of a searched rate may
+/// not, and their latencies are then not comparable.
 fn is_same_rate(a: &Group<'_>, b: &Group<'_>) -> bool {
     let rates = a.runs.iter().chain(&b.runs).map(|run| run.rate);
     let mut rates = rates.map(|rate| rate.map(f64::to_bits));
@@ -348,7 +350,8 @@ fn difference(
         // An interval resampled from two or three medians would claim too much certainty.
         let seconds = metric.ratio_of_seconds(a, b);
         ratio.interval = seconds.and_then(|seconds| seconds.interval);
-        // Of the same figure the seconds are the better estimate. Far from them the run shows something else.
+        // The per-second ratio is the better estimate if it agrees with the whole runs. Otherwise
+        // the runs show an effect that most seconds do not.
         if let Some((seconds, (low, high))) = seconds.zip(ratio.interval)
             && (low * (1.0 - FAR)..=high * (1.0 + FAR)).contains(&ratio.value)
         {

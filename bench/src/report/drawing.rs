@@ -1,4 +1,4 @@
-//! What the drawings of a report show, and their keys.
+//! A report's charts and their legends.
 
 use super::{
     chart::{self, Point, Style},
@@ -9,7 +9,7 @@ use super::{
     table::{place_of, work},
 };
 
-/// How the names of their files end.
+/// The suffixes of the charts' file names.
 pub(super) const ENDS: [&str; 4] = [
     "-load.svg",
     "-percentiles.svg",
@@ -17,20 +17,20 @@ pub(super) const ENDS: [&str; 4] = [
     "-sweep.svg",
 ];
 
-/// The entries of a key: how a series is drawn, and its name.
+/// The entries of a legend: each series' style and name.
 pub(super) type Key = Vec<(Style, String)>;
 
-/// All drawings. One in which nothing was recorded is none.
+/// All charts. A chart without data is `None`.
 pub(super) struct Drawings {
     /// Response time over throughput.
     pub(super) load: Option<String>,
-    /// Its key: several loads are one curve.
+    /// Its legend; several loads form one curve.
     pub(super) curves: Key,
     /// Response time by percentile.
     pub(super) latency: Option<String>,
-    /// Operations a second over time.
+    /// Operations per second over time.
     pub(super) throughput: Option<String>,
-    /// The key of these two.
+    /// The legend of the previous two charts.
     pub(super) runs: Key,
     /// Whether there are baselines that are not drawn.
     pub(super) leaves_baselines_out: bool,
@@ -52,7 +52,8 @@ impl Drawings {
         let drawn = drawn(groups);
         let has_baselines = groups.iter().any(|group| group.first().is_baseline());
         let curves = curves(&drawn);
-        // Of a search, all shares are in the first drawing, and the others show only the result at the full rate.
+        // For a search, the first chart shows all fractions of the rate, and the others only the
+        // full rate.
         let shown: Vec<(Style, &Run)> = drawn
             .iter()
             .filter(|one| is_at_full_rate(one.run))
@@ -92,8 +93,9 @@ struct Drawn<'a> {
     run: &'a Run,
 }
 
-/// The groups whose figures may be drawn: algorithms, or baselines where there is no algorithm. Beside algorithms the
-/// baselines would set the scale, and they are measured without links and faults, and for a shorter time.
+/// The groups to draw: the algorithms, or the baselines if there are none. Next to algorithms,
+/// baselines would dominate the scale, and they run without emulated links or faults, and for a
+/// shorter time.
 fn drawn<'a>(groups: &'a [Group<'a>]) -> Vec<Drawn<'a>> {
     let mut used: Vec<Style> = Vec::new();
     let mut drawn = Vec::new();
@@ -119,12 +121,12 @@ fn series(run: &Run) -> String {
     format!("{} {}", run.title(), place_of(run))
 }
 
-/// Whether a run is no part of a search, or its result at the full rate.
+/// Whether a run is outside any search, or is a search's result at the full rate.
 fn is_at_full_rate(run: &Run) -> bool {
     run.share.is_none_or(|share| share == 100)
 }
 
-/// Loads of one algorithm in one place that differ only in how many operations there are at a time.
+/// Runs of one algorithm and setting that differ only in concurrency or rate.
 struct Curve<'a> {
     style: Style,
     first: &'a Run,
@@ -134,7 +136,7 @@ struct Curve<'a> {
 }
 
 impl Curve<'_> {
-    /// In the order of their loads, and not of their throughput: the curve of an overload bends back.
+    /// Orders the points by load, not by throughput: under overload the curve bends back.
     fn in_order(&self) -> Vec<Point> {
         let mut points = self.points.clone();
         points.sort_by(|a, b| a.0.total_cmp(&b.0));

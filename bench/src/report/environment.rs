@@ -26,7 +26,7 @@ impl Environment {
         }
     }
 
-    /// What differs from another environment, with both values: `cores 2 and 8`.
+    /// The differences from another environment, with both values: `cores 2 and 8`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<String> {
         let pairs = self.parts().into_iter().zip(other.parts());
@@ -36,7 +36,7 @@ impl Environment {
             .collect()
     }
 
-    /// What neither system has reported, and may differ.
+    /// The properties that neither system reported, and that may therefore differ.
     #[must_use]
     pub fn unknown_to_both(&self, other: &Self) -> Vec<&'static str> {
         let pairs = self.parts().into_iter().zip(other.parts());
@@ -59,7 +59,7 @@ impl Environment {
     }
 }
 
-/// How many threads this process may run at once.
+/// The number of threads that this process can run in parallel.
 #[must_use]
 pub fn cores() -> u32 {
     thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
@@ -87,7 +87,7 @@ fn output(program: &str, arguments: &[&str], root: &Path) -> String {
     let run = Command::new(program)
         .args(arguments)
         .current_dir(root)
-        // Set inside a hook of git, for the repository of the hook.
+        // Inside a git hook these point to the hook's repository.
         .env_remove("GIT_DIR")
         .env_remove("GIT_INDEX_FILE")
         .env_remove("GIT_WORK_TREE")
@@ -119,7 +119,8 @@ fn cpu_in(text: &str) -> String {
         let values: Vec<_> = values.into_iter().collect();
         (!values.is_empty()).then(|| values.join(" and "))
     };
-    // On ARM the kernel knows numbers alone. `Hardware` is the board, and the same for several processors.
+    // On ARM the kernel reports only numbers. `Hardware` names the board, which may have different
+    // processors.
     let numbered = || {
         let (implementer, part) = (all("CPU implementer")?, all("CPU part")?);
         Some(format!("implementer {implementer}, part {part}"))
@@ -156,18 +157,18 @@ mod tests {
     /// As an archive that is unpacked inside another repository.
     #[test]
     fn only_a_tree_that_git_tracks_has_a_commit() {
-        let folder = std::env::temp_dir().join(format!("bench-git-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("a folder");
-        fs::write(folder.join("Cargo.toml"), "").expect("a file");
-        let run = |line: &str| output("git", &line.split(' ').collect::<Vec<_>>(), &folder);
+        let directory = std::env::temp_dir().join(format!("bench-git-{}", std::process::id()));
+        fs::create_dir_all(&directory).expect("a folder");
+        fs::write(directory.join("Cargo.toml"), "").expect("a file");
+        let run = |line: &str| output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
         let commit = "-c user.name=a -c user.email=a@b.c -c commit.gpgsign=false commit -q --allow-empty -m a";
         let is_there = run("init -q") != UNKNOWN;
         run(commit);
-        let untracked = git(&folder);
+        let untracked = git(&directory);
         run("add Cargo.toml");
         run(commit);
-        let tracked = git(&folder);
-        fs::remove_dir_all(&folder).expect("it is ours");
+        let tracked = git(&directory);
+        fs::remove_dir_all(&directory).expect("it is ours");
         assert_eq!(untracked, UNKNOWN);
         assert_eq!(tracked != UNKNOWN, is_there, "{tracked}");
     }

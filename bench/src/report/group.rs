@@ -15,13 +15,13 @@ use crate::statistics;
 use std::fmt;
 
 const CONFIDENCE: f64 = 0.95;
-/// With fewer runs the interval of their median is their range, and covers the true median less often than
-/// [`CONFIDENCE`] says: that of two runs in half of all cases.
+/// With fewer runs the interval of the median is their range, which covers the true median less
+/// often than [`CONFIDENCE`]: with two runs, half of the time.
 const INTERVAL_RUNS: usize = 6;
-/// In reports of older releases, which do not have the planned moment, a fault is taken for the same when it struck
-/// within so many seconds.
+/// Reports of older releases lack the scheduled time. Their faults match if they were injected
+/// within this many seconds of each other.
 const LATE_S: f64 = 0.5;
-/// Planned moments are equal up to the last digits of their decimals.
+/// The tolerance for comparing scheduled times.
 const MOMENT_S: f64 = 1e-6;
 
 /// Fewer retries per operation than this are not contention.
@@ -81,8 +81,8 @@ pub(super) struct Group<'a> {
     pub(super) workload: usize,
     /// Whether it ran only writes although reads were asked for.
     pub(super) ignores_reads: bool,
-    /// Rank, from 1, among the valid groups of algorithms that did the same work; the same where the difference may be
-    /// chance. None for measurements at a share of a searched rate: there the search is ranked.
+    /// The rank, from 1, among valid groups that did the same work. Groups within the noise share a
+    /// rank. `None` at a fraction of a searched rate, where the search is ranked instead.
     pub(super) rank: Option<usize>,
 }
 
@@ -100,7 +100,7 @@ impl Group<'_> {
         }
     }
 
-    /// A group with one invalid run is invalid: leaving runs out would choose the result.
+    /// One invalid run invalidates the group, because dropping runs would bias the result.
     pub(super) fn is_valid(&self) -> bool {
         self.runs.iter().all(|run| run.verdict.valid)
     }
@@ -191,8 +191,8 @@ impl Group<'_> {
         }
     }
 
-    /// The outage after each fault, in milliseconds: infinite when service was still away at the end, `NaN` when no run
-    /// measured it or the fault struck nothing.
+    /// The outage after each fault in milliseconds: infinite if it did not end, `NaN` if no run
+    /// measured it or the fault had no target.
     pub(super) fn outages(&self) -> Vec<f64> {
         let outage = |run: &Run, fault: usize| match run.has_figures() {
             true => run.faults[fault].away_ms(),
@@ -220,7 +220,7 @@ impl Group<'_> {
         self.median(|run| figure(&run.per_operation, of))
     }
 
-    /// The processor time that the nodes use together while they are idle: `1.5 %` of a core. None where it was not
+    /// The CPU usage of all idle nodes together, as a percentage of one core. `None` if it was not
     /// measured.
     pub(super) fn idle(&self) -> Option<String> {
         let cores = self.median(|run| run.idle_cores().unwrap_or(f64::NAN));
@@ -366,8 +366,8 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
     }
 }
 
-/// The moments at which they struck may differ: faults wait for the one before, which takes one algorithm longer than
-/// another.
+/// Compares scheduled times, not actual ones: a fault waits for the previous one, which takes
+/// longer with some algorithms.
 fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
     let is_same_moment = match a.planned_s().zip(b.planned_s()) {
         Some((a, b)) => (a - b).abs() < MOMENT_S,
@@ -376,7 +376,7 @@ fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
     a.kind == b.kind && a.target == b.target && is_same_moment
 }
 
-/// What stands in brackets behind a throughput. None without repetitions.
+/// Describes the bracketed range after a throughput. `None` without repetitions.
 pub(super) fn brackets(groups: &[Group<'_>]) -> Option<&'static str> {
     let runs = groups
         .iter()

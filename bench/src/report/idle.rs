@@ -1,7 +1,8 @@
-//! Processor time of idle nodes.
+//! CPU usage of idle nodes.
 //!
-//! The file has the field `idle_cores` for it beside `verdict`. [`Run`] cannot get one, because programs name all its
-//! fields: there it is the last of the remarks in [`Verdict::reasons`].
+//! The file stores it in the field `idle_cores`, next to `verdict`. [`Run`] cannot gain a field,
+//! because programs list all of them in struct literals, so in memory it is an entry of
+//! [`Verdict::reasons`].
 
 use super::{
     details,
@@ -29,7 +30,7 @@ impl Run {
         self.verdict.reasons.iter().find_map(|remark| cores(remark))
     }
 
-    /// Notes what its nodes used together while they were idle.
+    /// Records how many cores its nodes used together while idle.
     pub fn set_idle_cores(&mut self, used: f64) {
         let reasons = &mut self.verdict.reasons;
         reasons.retain(|remark| cores(remark).is_none());

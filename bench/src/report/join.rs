@@ -1,7 +1,8 @@
-//! One report from several, such as one for each size of the values.
+//! Merges several reports into one, for example one per payload size.
 //!
-//! A run that was measured under other conditions than those of the first report is marked in [`Run::placement`], because
-//! programs name all fields of [`Run`]: so it is neither a repetition of the others nor ranked among them.
+//! A run measured under other conditions than the first report is marked in [`Run::placement`],
+//! since [`Run`] cannot gain a field. It then counts neither as a repetition of the other runs, nor
+//! is it ranked among them.
 
 use super::{
     Split,
@@ -11,14 +12,14 @@ use super::{
     json::{Report, Run, Verdict},
 };
 
-/// Before the number of the report, at the end of the place.
+/// Precedes the report's number at the end of the placement.
 const MARK: &str = ", report ";
-/// Flags of `cargo xtask cluster` that change figures, and that no field of a run has.
+/// Flags of `cargo xtask cluster` that affect the figures but are not recorded in a run.
 const FLAGS: [&str; 8] = [
     "--apply-apart",
     "--commit-delay",
     "--election-timeout",
-    // A run names its faults, and not how long or how strong they were.
+    // A run records its faults, but not their duration or strength.
     "--fault",
     "--idle-poll",
     "--snapshot",
@@ -63,7 +64,7 @@ impl Report {
         }
         let (ours, theirs) = (settings(self), settings(&other));
         let mut environment = other.environment;
-        // That depends on the number of nodes too.
+        // Oversubscription also depends on the number of nodes, so it is not compared.
         let oversubscribed = environment.oversubscribed || self.environment.oversubscribed;
         environment.oversubscribed = self.environment.oversubscribed;
         let mut differences = self.environment.differences(&environment);
@@ -108,7 +109,7 @@ impl Report {
     }
 }
 
-/// Settings of all runs of a report by which [`is_same`] does not tell runs apart, with their values.
+/// The report-wide settings that [`is_same`] ignores, with their values.
 fn settings(report: &Report) -> Vec<(&'static str, String)> {
     // Baselines are measured for a shorter time.
     let run = report.runs.iter().find(|run| !run.is_baseline());
@@ -146,7 +147,7 @@ fn value(command: &str, flag: &str) -> String {
     values.unwrap_or_else(|| "not given".to_owned())
 }
 
-/// Whether two runs are one: the figures of two measurements are never all equal.
+/// Whether two runs are copies of each other. Two real measurements never have identical figures.
 fn is_copy(a: &Run, b: &Run) -> bool {
     let figures = |run: &Run| {
         let (latency, rate) = (run.latency_us.mean, run.throughput_ops);

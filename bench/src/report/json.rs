@@ -1,8 +1,8 @@
 //! The schema of `report.json`.
 //!
-//! Scripts outside this repository read these names: fields may be added, never renamed, and a field that is
-//! null here may be null there. Latencies are in microseconds, times in seconds. What was not measured is
-//! null, and is read as zeros or `NaN`.
+//! External scripts read these names, so fields may be added but never renamed. Latencies are in
+//! microseconds, times in seconds. A value that was not measured is null in the file, and is read
+//! as zeros or `NaN`.
 
 use super::{Split, missing, planned, written::WrittenRun};
 use serde::{Deserialize, Serialize};
@@ -73,7 +73,7 @@ pub struct Environment {
     pub rustc: String,
     /// The processor's name.
     pub cpu: String,
-    /// How many threads this process may run at once.
+    /// The number of threads that this process can run in parallel.
     pub cores: u32,
     /// The kernel's release.
     pub kernel: String,
@@ -104,8 +104,8 @@ impl Environment {
     }
 }
 
-/// An [`Environment`] in the file, where the profile has a field of its own. The type cannot get that field:
-/// programs name all its fields.
+/// An [`Environment`] in the file, where the profile is a separate field. The public type cannot
+/// gain that field, because programs list all of them in struct literals.
 #[derive(Serialize, Deserialize)]
 struct WrittenEnvironment {
     git: String,
@@ -161,11 +161,11 @@ pub struct Run {
     pub clients: u32,
     /// When clients send.
     pub mode: Loop,
-    /// Intended operations a second of an open loop; null in a closed one.
+    /// The intended operations per second of an open loop; null for a closed one.
     pub rate: Option<f64>,
     /// Bytes per command.
     pub payload: u32,
-    /// Which failures an answered operation survives.
+    /// Which failures an acknowledged operation survives.
     pub durability: Durability,
     /// The emulated link, as given; null for the bare network.
     pub link: Option<String>,
@@ -183,18 +183,18 @@ pub struct Run {
     pub read_ratio: f64,
     /// Seconds before measuring.
     pub warmup_s: f64,
-    /// Where clients and nodes ran, such as `same host`, and how the data was [`split`](Self::split); in the file that
-    /// has fields of its own, `groups` and `shards`.
+    /// Where clients and nodes ran, such as `same host`, and how the data was
+    /// [`split`](Self::split). In the file the split has its own fields, `groups` and `shards`.
     pub placement: String,
     /// Seconds measured.
     pub seconds: f64,
     /// Operations done whose intended start lay within the measured time.
     pub operations: u64,
-    /// Of the same operations: refused for good or in error.
+    /// Of the operations intended in that time, those that were rejected or failed.
     pub failed: u64,
-    /// Of the same operations: rolled back by a lock policy or a no vote.
+    /// Those that were rolled back by a lock policy or a no vote.
     pub aborted: u64,
-    /// Of the same operations: outcome unknown; in the histogram at the time-out.
+    /// Those with an unknown outcome; the histogram counts them at the timeout.
     pub timeouts: u64,
     /// Operations done that ended within the measured time, per second.
     pub throughput_ops: f64,
@@ -222,7 +222,7 @@ pub struct Run {
     pub check: Option<CheckReport>,
     /// Whether the figures may be used; in the file the field `idle_cores` follows, see [`idle_cores`](Self::idle_cores).
     pub verdict: Verdict,
-    /// Mean number of operations under way, from intended start to end.
+    /// Mean number of operations in flight, from intended start to end.
     pub in_flight: f64,
     /// The minimum latency of a lone commit on this machine; only for runs with one client on bare links.
     pub floor: Option<Floor>,
@@ -282,13 +282,13 @@ impl Run {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Loop {
-    /// Each client sends its next operation when the one before is answered.
+    /// Each client sends its next operation when the previous one completes.
     Closed,
-    /// At scheduled moments, independent of the answers.
+    /// At scheduled times, independently of the responses.
     Open,
 }
 
-/// Which failures an answered operation survives.
+/// Which failures an acknowledged operation survives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
@@ -307,17 +307,17 @@ pub struct Latency {
     pub mean: f64,
     /// To three significant digits, as are the other percentiles.
     pub p50: u64,
-    /// 90 of 100 are no slower.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 of 100 are no slower.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 999 of 1000 are no slower.
+    /// The 99.9th percentile.
     pub p999: u64,
     /// Exact.
     pub max: u64,
 }
 
-/// Where an operation's time went, mean microseconds, at the node that answered most.
+/// The mean time of an operation in each stage, in microseconds, on the node that served the most.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Stages {
     /// In the node's queue before the protocol saw it.
@@ -332,7 +332,7 @@ pub struct Stages {
     pub apply: f64,
 }
 
-/// The cost of one operation, summed over all nodes. Null where the system does not tell it.
+/// The cost of one operation, summed over all nodes. Null if the system does not report it.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct PerOperation {
     /// Between nodes.
@@ -349,20 +349,21 @@ pub struct PerOperation {
     pub cpu_us: f64,
 }
 
-/// What ended within one second of a run.
+/// The operations that ended within one second of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimelinePoint {
     /// From 0, the start of measuring.
     pub second: u32,
     /// Operations done.
     pub operations: u64,
-    /// Response time, microseconds; null in a second in which nothing was answered or given up.
+    /// Median response time in microseconds; null if no operation completed or timed out in this
+    /// second.
     #[serde(with = "missing")]
     pub p50: u64,
-    /// The same.
+    /// The 99th percentile, likewise.
     #[serde(with = "missing")]
     pub p99: u64,
-    /// The same.
+    /// The maximum, likewise.
     #[serde(with = "missing")]
     pub max: u64,
 }
@@ -376,37 +377,38 @@ pub struct FaultReport {
     pub target: String,
     /// The node that was hit; null when it was more than one.
     pub node: Option<u16>,
-    /// When it struck: seconds since the start of measuring.
+    /// When it was injected, in seconds since measurement began.
     pub at_s: f64,
-    /// How long service was away: from the fault until an operation that began after it was done. Of a fault that
-    /// takes a while, such as a restart: the longest time without a done operation since it began. Null when service
-    /// was still away at the end of the run, when the fault [struck nothing](Self::struck_nothing), and in a run that
-    /// broke a safety property.
+    /// The outage: from the fault until an operation that began after it completed. For a fault
+    /// with delayed effect, such as a restart, it is the longest time without a completed operation
+    /// since the fault began. Null if the outage lasted until the end of the run, if the fault
+    /// [had no target](Self::struck_nothing), or if the run violated a safety property.
     pub outage_ms: Option<f64>,
     /// The parts of the outage; null without a leader, or where nothing was observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
-    /// Further details, such as the message with which a node refused to start, after the moment for which the fault
-    /// was planned; in the file that has the field `planned_s`, see [`planned_s`](Self::planned_s).
+    /// Further details, such as the message with which a node refused to start. In memory they
+    /// follow the fault's scheduled time, which the file stores separately as
+    /// [`planned_s`](Self::planned_s).
     #[serde(flatten, with = "planned")]
     pub detail: Option<String>,
 }
 
 impl FaultReport {
-    /// In the detail of a fault that struck nothing: why.
+    /// The detail of a fault whose target was not running.
     pub const NO_TARGET: &str = "its target did not run";
-    /// The same.
+    /// The detail of a fault that was delayed beyond the end of the run.
     pub const TOO_LATE: &str = "the fault before it took until the end of the run";
 
-    /// Whether it was planned, and then not even begun.
+    /// Whether the fault was scheduled but never injected.
     #[must_use]
     pub fn struck_nothing(&self) -> bool {
         let detail = self.detail.as_deref().unwrap_or_default();
         detail.contains(Self::NO_TARGET) || detail.contains(Self::TOO_LATE)
     }
 
-    /// How long service was away, in milliseconds: infinite when it still was at the end of the run, `NaN` when the
-    /// fault struck nothing.
+    /// The outage in milliseconds: infinite if it did not end, `NaN` if the fault was never
+    /// injected.
     pub(super) fn away_ms(&self) -> f64 {
         match self.struck_nothing() {
             true => f64::NAN,
@@ -428,14 +430,15 @@ pub struct Recovery {
     pub commit_ms: Option<f64>,
     /// From the return of the failed node until it had applied what the others had applied by then.
     pub catch_up_ms: Option<f64>,
-    /// The longest time between two answers of a node: the precision of all these durations.
+    /// The longest gap between two responses of a node, which bounds the precision of these
+    /// durations.
     pub resolution_ms: f64,
 }
 
 /// A checker's result for a run's history.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CheckReport {
-    /// `linearizable` or `atomic`.
+    /// `linearizable`, `strictly serializable` or `atomic`.
     pub kind: String,
     /// How many operations it checked.
     pub operations: u64,

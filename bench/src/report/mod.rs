@@ -1,7 +1,9 @@
-//! Report of a measurement: a folder with `report.json`, `report.html`, `runs.csv` and one file for each run.
+//! Report of a measurement: a directory with `report.json`, `report.html`, `runs.csv` and one file
+//! for each run.
 //
-// Functions that use `serde_json` or `plotters`, and their callers, are `#[inline]` for the sake of the build. They are then compiled
-// only where they are called: in `xtask`, without optimisation. They run once for each report.
+// Functions that use `serde_json` or `plotters`, and their callers, are `#[inline]` to save build
+// time: they are then compiled only where they are called, in `xtask`, without optimisation. They
+// run once per report.
 
 #[doc(hidden)]
 pub mod benchmarks;
@@ -52,11 +54,11 @@ use std::{
 #[doc(hidden)]
 pub use files::{replace, write_in_place};
 
-/// Why a report folder could not be read or written.
+/// Why a report directory could not be read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReportError {
-    /// The file system refused; the source has its error.
+    /// An I/O operation failed.
     #[error("cannot {action} {}", path.display())]
     File {
         /// `read`, `write`, `create` or `remove`.
@@ -107,9 +109,9 @@ impl Report {
         text
     }
 
-    /// Writes the folder `dir`, creating it if needed: `report.json`, `report.html`, all runs as one table in `runs.csv`,
-    /// `sites.csv` if the clients have locations, and
-    /// in `runs` each run alone and its timeline as comma-separated values. Removes the runs and the
+    /// Writes the directory `dir`, creating it if needed: `report.json`, `report.html`, all runs as
+    /// one table in `runs.csv`, `sites.csv` if the clients have locations, and in `runs` each run
+    /// alone and its timeline as comma-separated values. Removes the runs and the
     /// [drawings](Self::write_drawings) of an earlier report from it.
     ///
     /// # Errors
@@ -169,7 +171,8 @@ impl Report {
                 let found = u32::try_from(found).unwrap_or(u32::MAX);
                 Err(ReportError::Schema { path, found })
             }
-            // Of a field that is there twice, `value` has the last. This reader names its line.
+            // Parse the text again: `value` silently keeps the last of two duplicate fields,
+            // whereas this reports the line.
             _ => serde_json::from_str(&text).map_err(malformed),
         }
     }
@@ -203,8 +206,9 @@ impl Report {
         Ok(report)
     }
 
-    /// Writes the drawings of the [page](Self::page) as files beside it, such as `report-load.svg`: with colours that do not
-    /// depend on a page, and a key, for use in a paper. Returns their paths. A drawing that would show nothing is left out.
+    /// Writes the charts of the [page](Self::page) as stand-alone files next to it, such as
+    /// `report-load.svg`, with their own colours and legend. Returns their paths. Empty charts are
+    /// skipped.
     ///
     /// # Errors
     /// The first file that could not be written.
@@ -228,7 +232,7 @@ impl Report {
         Ok(written)
     }
 
-    /// The file of a drawing, whose name ends like this.
+    /// The path of the chart with this suffix.
     fn drawing(dir: &Path, end: &str) -> PathBuf {
         let mut path = Self::page(dir).with_extension("").into_os_string();
         path.push(end);
@@ -246,8 +250,8 @@ impl Run {
             .is_some_and(json::CheckReport::is_broken)
     }
 
-    /// Whether it has figures. A run that broke off or broke a safety property has none, and its counts are no
-    /// results.
+    /// Whether it has figures. A run that was aborted or violated a safety property has none, and
+    /// its counts are not results.
     #[must_use]
     pub const fn has_figures(&self) -> bool {
         !self.throughput_ops.is_nan()
@@ -260,7 +264,7 @@ impl Run {
     }
 }
 
-/// Whether this is a report's file, and not the folder of one.
+/// Whether this is a report's file, and not the directory of one.
 fn is_report(path: &Path) -> bool {
     path.exists() && !path.is_dir()
 }
@@ -268,8 +272,8 @@ fn is_report(path: &Path) -> bool {
 /// Endings of the files of one run: all of it, and its timeline.
 const PARTS: [&str; 2] = [".json", ".timeline.csv"];
 
-/// Removes the files of runs that are not among `written`: an earlier report in the same folder had more runs, or
-/// others.
+/// Removes the files of runs that are not among `written`: an earlier report in the same directory
+/// had more runs, or others.
 fn remove_others(raw: &Path, written: &SortedSet<String>) -> Result<(), ReportError> {
     for entry in fs::read_dir(raw).map_err(file("read", raw))? {
         let entry = entry.map_err(file("read", raw))?;
@@ -294,7 +298,8 @@ fn remove_old(path: &Path) -> Result<(), ReportError> {
     }
 }
 
-/// Whether a file has a name that [`Report::write`] gives, such as `000-raft-0.json`. A date is none.
+/// Whether a file name is one that [`Report::write`] produces, such as `000-raft-0.json`. A date
+/// does not match.
 fn is_run(name: &str) -> bool {
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let stem = PARTS.iter().find_map(|part| name.strip_suffix(part));
@@ -319,7 +324,8 @@ fn timeline(run: &Run) -> String {
             p99,
             max,
         } = point;
-        // Nothing was answered or given up in this second: an empty cell, because there was no latency of zero.
+        // No operation ended in this second. Leave the cell empty, because the latency was not
+        // zero.
         let [p50, p99, max] = [p50, p99, max].map(|us| match us {
             0 => String::new(),
             us => us.to_string(),
@@ -329,7 +335,7 @@ fn timeline(run: &Run) -> String {
     text
 }
 
-/// Writes a file whole or not at all: on a full disk the old one stays as it was.
+/// Writes a file atomically: on a full disk the old content remains.
 ///
 /// # Errors
 /// When it cannot be written.

@@ -1,7 +1,8 @@
-//! The moment for which a fault was planned, and the time until the nodes served again.
+//! A fault's scheduled time, and the time until the nodes served again.
 //!
-//! The file has the field `planned_s` for it. [`FaultReport`] cannot get one, because programs name all its fields: there
-//! it stands at the beginning of [`FaultReport::detail`]. Likewise, `served_ms` is at its end.
+//! The file stores them in the fields `planned_s` and `served_ms`. [`FaultReport`] cannot gain
+//! fields, because programs list all of them in struct literals, so in memory they are at the start
+//! and the end of [`FaultReport::detail`].
 
 use super::json::FaultReport;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -44,8 +45,8 @@ fn joined(seconds: f64, rest: Option<&str>) -> String {
 }
 
 impl FaultReport {
-    /// The moment for which it was planned, in seconds since the start of measuring. It strikes later when the fault
-    /// before it takes a while. None in reports of older releases.
+    /// The scheduled time in seconds since measurement began. The fault is injected later if the
+    /// previous one is still in progress. `None` in reports of older releases.
     #[must_use]
     pub fn planned_s(&self) -> Option<f64> {
         self.detail.as_deref().and_then(split).map(|(at, _)| at)
@@ -67,7 +68,7 @@ impl FaultReport {
         self.detail = Some(with_served(rest, ms));
     }
 
-    /// Notes the moment for which it was planned.
+    /// Sets the scheduled time.
     pub fn set_planned_s(&mut self, seconds: f64) {
         let rest = self
             .detail

@@ -1,4 +1,5 @@
-//! What searches found, and what ended them: a rate that the system did not hold, or one that could not be measured.
+//! The results of searches, and why each ended: a rate that the system did not sustain, or one that
+//! could not be measured.
 
 use super::{
     json::{Latency, Report, Search, SearchStep},
@@ -7,7 +8,7 @@ use super::{
 };
 use crate::statistics::median;
 
-/// Beginnings of the reasons for which a run does not show how the system does at a rate.
+/// Prefixes of the reasons why a run says nothing about the system at its rate.
 const UNMEASURED: [&str; 8] = [
     "parted: ",
     "starved: ",
@@ -20,8 +21,8 @@ const UNMEASURED: [&str; 8] = [
 ];
 
 impl SearchStep {
-    /// Whether the run shows how the system does at this rate. It does not when the clients were too slow or the run
-    /// broke off: then the rate may hold on another machine.
+    /// Whether the run shows how the system performs at this rate. It does not if the clients were
+    /// too slow or the run was aborted; the rate may then hold on another machine.
     #[must_use]
     pub fn is_measured(&self) -> bool {
         let mut unmeasured = UNMEASURED.iter();
@@ -76,7 +77,8 @@ impl<'a> Found<'a> {
         searches.map(|search| most_possible(search)).collect()
     }
 
-    /// What ended the search: `5 300 /s did not hold: p99 is 12000 µs`. None when the closed loop before it failed.
+    /// Why the search ended: `5 300 /s did not hold: p99 is 12000 µs`. `None` if the initial closed
+    /// loop failed.
     pub(super) fn ending(&self) -> Option<String> {
         let step = limit(self.deciding()?)?;
         let what = match step {
@@ -87,7 +89,7 @@ impl<'a> Found<'a> {
         Some(format!("{} /s {what}: {}", grouped(step.rate), step.why))
     }
 
-    /// Of repetitions the one on which the result depends.
+    /// The repetition that determines the result.
     fn deciding(&self) -> Option<&'a Search> {
         let find = |is: &dyn Fn(&Search) -> bool| {
             let mut searches = self.searches.iter().copied();
@@ -110,14 +112,14 @@ fn limit(search: &Search) -> Option<&SearchStep> {
         .steps
         .iter()
         .filter(|step| !step.held && step.rate > rate);
-    // Each rate is tried twice. A try that measured it says more.
+    // Each rate is tried twice. Prefer the attempt that measured it.
     above.min_by(|a, b| {
         let by_rate = a.rate.total_cmp(&b.rate);
         by_rate.then(b.is_measured().cmp(&a.is_measured()))
     })
 }
 
-/// Whether a search leaves open what the system can do.
+/// Whether a search leaves the system's limit unknown.
 fn is_open(search: &Search) -> bool {
     match limit(search) {
         Some(step) => !step.is_measured(),
@@ -136,7 +138,7 @@ fn most_possible(search: &Search) -> f64 {
         is_above && !step.held && step.is_measured()
     });
     let failed = failed.map(|step| step.rate).reduce(f64::min);
-    // Beyond all rates, and still a number to calculate with.
+    // Higher than any rate, but finite, so that ratios stay defined.
     failed.unwrap_or(1e100)
 }
 

@@ -1,7 +1,7 @@
 //! How the data of a run was split: into replicated logs on the same nodes, or into shards.
 //!
-//! The file has a field for it beside `placement`. [`Run`] cannot get one, because programs name all its fields: there
-//! it stands at the end of the text in [`Run::placement`].
+//! The file stores the split in fields next to `placement`. [`Run`] cannot gain fields, because
+//! programs list all of them in struct literals, so in memory it is a suffix of [`Run::placement`].
 
 use super::json::Run;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -14,9 +14,9 @@ pub enum Split {
     /// Not at all.
     #[default]
     Whole,
-    /// Over so many replicated logs, each with a replica on every node.
+    /// Over this many replicated logs, each with a replica on every node.
     Groups(u32),
-    /// Over so many shards, each a replicated group, with transactions over them.
+    /// Over this many shards, each a replicated group, with transactions across them.
     Shards(u32),
 }
 

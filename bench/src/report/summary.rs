@@ -1,5 +1,5 @@
-//! Sentences about runs, for terminal and page: how service came back after a fault, and what a closed loop would
-//! have hidden.
+//! Sentences about runs, for terminal and page: the recovery from a fault, and the latency that a
+//! closed loop would have hidden.
 
 use super::{
     group::Group,
@@ -93,7 +93,7 @@ pub(super) fn recovered(fault: &FaultReport) -> Option<String> {
     ))
 }
 
-/// `412 ms`; `> 5000 ms` when service was still away at the end of the run.
+/// `412 ms`; `> 5000 ms` if the outage lasted until the end of the run.
 pub(super) fn outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
     if ms.is_infinite() {
         let seen = (run.seconds - fault.at_s).max(0.0) * 1000.0;

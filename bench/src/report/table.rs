@@ -18,7 +18,7 @@ use consensus_core::sorted::SortedSet;
 #[must_use]
 pub fn preview(run: &Run) -> String {
     let result = match run.operations {
-        0 => "no operation was carried out".to_owned(),
+        0 => "no operation completed".to_owned(),
         _ if !run.has_figures() => "no figures: a safety property was broken".to_owned(),
         _ => format!(
             "{} operations/s, p50 {}",
@@ -226,7 +226,8 @@ fn locations(groups: &[Group<'_>]) -> String {
     table_of(header, 2, rows.collect())
 }
 
-/// What idle nodes use, where that was measured: `CPU of all nodes when idle: raft 1.5 %, multipaxos 2.3 % of a core`.
+/// The CPU usage of idle nodes, if measured:
+/// `CPU of all nodes when idle: raft 1.5 %, multipaxos 2.3 % of a core`.
 fn idle(groups: &[Group<'_>]) -> String {
     // The load before does not matter to idle nodes, so a sweep shows each cluster once.
     let mut clusters = SortedSet::new();
@@ -530,7 +531,7 @@ pub(super) fn load(run: &Run) -> String {
     format!("{}, {}", pace(run), work(run))
 }
 
-/// How many operations there are at a time.
+/// Describes the concurrency or rate.
 fn pace(run: &Run) -> String {
     let pace = match run.rate {
         None => format!("{} clients closed", run.clients),
@@ -542,7 +543,7 @@ fn pace(run: &Run) -> String {
     }
 }
 
-/// What the operations are, and the links.
+/// Describes the operations and the links.
 pub(super) fn work(run: &Run) -> String {
     let link = run
         .link

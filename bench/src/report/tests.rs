@@ -353,7 +353,7 @@ fn outages_and_failures_are_those_of_all_repetitions() {
     assert!(text.contains("> 5000 ms"), "{text}");
 }
 
-/// It was seen for five seconds. Nobody knows what came later.
+/// The outage was observed for five seconds; its end is unknown.
 #[test]
 fn an_outage_that_did_not_end_is_as_long_as_it_was_seen() {
     let mut report = stalled();
@@ -525,8 +525,5 @@ fn a_preview_has_figures_only_where_something_was_measured() {
     );
     let mut nothing = runs[0].clone();
     nothing.operations = 0;
-    assert_eq!(
-        table::preview(&nothing),
-        "raft: no operation was carried out"
-    );
+    assert_eq!(table::preview(&nothing), "raft: no operation completed");
 }

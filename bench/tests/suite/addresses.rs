@@ -36,8 +36,8 @@ async fn remove(operator: &Client, node: NodeId) {
     assert!(removed.is_ok(), "node {node} is never removed");
 }
 
-/// A client learns members and leader from the group: a leader that joined later, and the remaining members
-/// when every founder has been removed.
+/// A client learns the members and the leader from the group, even if the leader joined later and
+/// all initial members have been removed.
 async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options: A::Options) {
     let mut group = Group::<A>::of_three("followed", options).await;
     let operator = group.operator.clone();

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{Folder, TIMEOUT, free_addresses};
+use crate::support::{TIMEOUT, TestDir, free_addresses};
 use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine,
@@ -36,9 +36,9 @@ impl StateMachine for Sum {
 }
 
 async fn an_application_panics_and_is_mended(placement: Placement, name: &str) {
-    let folder = Folder::new(&format!("apply-{name}"));
+    let directory = TestDir::new(&format!("apply-{name}"));
     let address = free_addresses(1..=1)[&NodeId(1)];
-    let cluster = ClusterDir::open_or_create(&folder.0, &[address]).unwrap();
+    let cluster = ClusterDir::open_or_create(&directory.0, &[address]).unwrap();
     let start = async |mended| {
         let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;

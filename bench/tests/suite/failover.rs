@@ -80,7 +80,8 @@ async fn a_caller_of_a_multipaxos_group_waits_little_longer_than_the_election() 
     a_caller_waits_little_longer_than_the_election::<multipaxos::MultiPaxos>(options).await;
 }
 
-/// The followers of an idle group noticed the death of its leader only after a second, although clients had come to them.
+/// Regression test: the followers of an idle group took a second to detect their leader's failure,
+/// although clients were calling them.
 async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
     let group = Group::<A>::of_three("woken", options).await;
     for calls in [true, false] {
@@ -97,7 +98,7 @@ async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
         } else {
             group.clients.inspect(node, TIMEOUT).await.unwrap();
         }
-        // Left alone it would rest for a minute.
+        // Without a client it would stay quiescent for a minute.
         until("it asks its leader", || sent() > before).await;
     }
 }

@@ -1,9 +1,9 @@
-//! Founding a group: a data folder starts only with the group that it belongs to, and a blank disk does not
-//! vote in place of a lost one.
+//! Bootstrap: a data directory starts only with the group that it belongs to, and a blank disk does
+//! not vote in place of a lost one.
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{CLUSTER, Folder, free_addresses, until, until_free};
+use crate::support::{CLUSTER, TestDir, free_addresses, until, until_free};
 use consensus_core::{
     NodeId,
     runtime::Runnable,
@@ -20,9 +20,9 @@ use net_quic::{
 use raft::Raft;
 use std::{collections::BTreeMap, fs, net::SocketAddr};
 
-/// Three nodes whose folders are formatted one by one, not through a `ClusterDir`.
+/// Three nodes whose directories are formatted one by one, not through a `ClusterDir`.
 struct Formatted {
-    folder: Folder,
+    directory: TestDir,
     ca: ClusterCa,
     addresses: BTreeMap<NodeId, SocketAddr>,
 }
@@ -30,7 +30,7 @@ struct Formatted {
 impl Formatted {
     fn new(name: &str) -> Self {
         let group = Self {
-            folder: Folder::new(&format!("founding-{name}")),
+            directory: TestDir::new(&format!("founding-{name}")),
             ca: ClusterCa::generate(CLUSTER).unwrap(),
             addresses: free_addresses(1..=3),
         };
@@ -39,7 +39,7 @@ impl Formatted {
     }
 
     fn format(&self, id: u16) {
-        node::init(&self.folder.data(id), CLUSTER, NodeId(id)).unwrap();
+        node::init(&self.directory.data(id), CLUSTER, NodeId(id)).unwrap();
     }
 
     async fn start<A: Runnable>(
@@ -52,7 +52,7 @@ impl Formatted {
         until_free(self.addresses[&NodeId(id)]).await;
         let identity = self.ca.issue(Role::Node(NodeId(id))).unwrap();
         let mut settings = Settings::<A>::new(CLUSTER, NodeId(id), identity, members);
-        settings.durability = Durability::fsync(self.folder.data(id));
+        settings.durability = Durability::fsync(self.directory.data(id));
         node::start(settings).await
     }
 
@@ -67,7 +67,7 @@ impl Formatted {
         })
         .await;
         let has_met_all = |id: &u16| {
-            let founding = Founding::read(&RealFileSystem, &self.folder.data(*id)).unwrap();
+            let founding = Founding::read(&RealFileSystem, &self.directory.data(*id)).unwrap();
             let met = founding.unwrap().disks;
             ids.iter()
                 .all(|other| other == id || met.contains_key(&NodeId(*other)))
@@ -99,7 +99,7 @@ async fn a_start_with_other_founders_or_another_protocol_is_refused_by_name() {
     group.run(&[1, 2]).await;
 }
 
-/// Nothing was promised yet, so a mistake in the first list of founders can be corrected.
+/// Nothing was promised yet, so a mistake in the list of initial members can be corrected.
 #[tokio::test]
 async fn the_founders_of_a_node_that_has_written_nothing_may_be_said_anew() {
     let group = Formatted::new("mistake");
@@ -123,9 +123,9 @@ async fn is_refused(two: RunningNode<Raft>, three: RunningNode<Raft>) {
 async fn a_blank_disk_does_not_vote_for_one_that_another_node_has_met() {
     let group = Formatted::new("met");
     group.run(&[1, 2, 3]).await;
-    fs::remove_dir_all(group.folder.data(3)).unwrap();
+    fs::remove_dir_all(group.directory.data(3)).unwrap();
     group.format(3);
-    // Both have been restarted: what they know of each other is on their disks.
+    // Both have been restarted, so they know each other only from their disks.
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
     is_refused(two, three).await;
@@ -136,9 +136,9 @@ async fn a_blank_disk_does_not_vote_for_one_that_another_node_has_met() {
 /// together.
 #[tokio::test]
 async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
-    let folder = Folder::new("founding-never");
+    let directory = TestDir::new("founding-never");
     let addresses: Vec<_> = free_addresses(1..=3).into_values().collect();
-    let cluster = ClusterDir::open_or_create(&folder.0, &addresses).unwrap();
+    let cluster = ClusterDir::open_or_create(&directory.0, &addresses).unwrap();
     let start = async |id| {
         let settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
         until_free(settings.members[&NodeId(id)]).await;
@@ -160,23 +160,31 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
 #[tokio::test]
 async fn disks_can_be_named_by_hand() {
     let group = Formatted::new("named");
-    fs::remove_dir_all(group.folder.data(3)).unwrap();
-    let disk = node::init(&group.folder.data(3), CLUSTER, NodeId(3)).unwrap();
-    node::name_disks(&group.folder.data(2), &BTreeMap::from([(NodeId(3), disk)])).unwrap();
+    fs::remove_dir_all(group.directory.data(3)).unwrap();
+    let disk = node::init(&group.directory.data(3), CLUSTER, NodeId(3)).unwrap();
+    node::name_disks(
+        &group.directory.data(2),
+        &BTreeMap::from([(NodeId(3), disk)]),
+    )
+    .unwrap();
     // Nodes 1 and 3 would wait for node 2 unless they know all disks.
-    let disk_of = |id| (NodeId(id), wal::whose(&group.folder.data(id)).unwrap().1);
+    let disk_of = |id| (NodeId(id), wal::whose(&group.directory.data(id)).unwrap().1);
     for id in [1, 3] {
-        node::name_disks(&group.folder.data(id), &[1, 2, 3].map(disk_of).into()).unwrap();
+        node::name_disks(&group.directory.data(id), &[1, 2, 3].map(disk_of).into()).unwrap();
     }
     group.run(&[1, 3]).await;
-    fs::remove_dir_all(group.folder.data(3)).unwrap();
+    fs::remove_dir_all(group.directory.data(3)).unwrap();
     group.format(3);
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
     is_refused(two, three).await;
 
     // The list may contain the node itself.
-    node::name_disks(&group.folder.data(3), &BTreeMap::from([(NodeId(3), disk)])).unwrap();
+    node::name_disks(
+        &group.directory.data(3),
+        &BTreeMap::from([(NodeId(3), disk)]),
+    )
+    .unwrap();
     let error = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap_err();
     assert!(matches!(error, StartError::OtherDisk { .. }), "{error}");
 }

@@ -92,11 +92,11 @@ impl<C: Completion> Disk for Segments<C> {
     }
 }
 
-/// Keeps snapshots at once, and counts them.
+/// Stores snapshots immediately, and counts them.
 struct Keeper {
     reports: SnapshotReports,
     kept: Mutex<usize>,
-    /// What it says of their size.
+    /// The size that it reports for them.
     size: u64,
 }
 
@@ -115,7 +115,7 @@ impl SnapshotKeeper for Keeper {
     fn rests_on(&self, _: SnapshotId) {}
 }
 
-/// What became of a node's log.
+/// The final state of a node's log.
 #[derive(Debug)]
 struct Outcome {
     /// The most segments at a time.

@@ -1,5 +1,5 @@
-//! Distant nodes and slow disks, in virtual time: every algorithm works with its defaults, however long the links.
-//! Guarantees that rest on equal time-outs hold with unequal ones.
+//! Distant nodes and slow disks, in virtual time. Every algorithm works with its defaults, however
+//! long the links, and guarantees that assume equal timeouts hold with unequal ones.
 
 #![allow(clippy::unwrap_used)]
 
@@ -235,9 +235,9 @@ async fn stays_calm<A: Runnable>(distances: &Distances, count: u16) {
     }
 }
 
-/// Two nodes near each other and one far away; and one pair with a long direct link although both have a
-/// short one to the third, as happens with routes on the internet. Their nodes stretch time-outs by different
-/// factors.
+/// Two nodes near each other and one far away; and one pair with a long direct link although both
+/// have a short one to the third, as happens with routes on the internet. Their nodes stretch
+/// timeouts by different factors.
 #[tokio::test(start_paused = true)]
 async fn nodes_at_different_distances_keep_one_leader() {
     let far = Distances::new(ms(300));
@@ -263,7 +263,8 @@ async fn five_regions_keep_one_leader() {
     stays_calm::<multipaxos::MultiPaxos>(&planet, 5).await;
 }
 
-/// Time-outs follow the links between voters, which are short here. The learner's answers take longer.
+/// Timeouts follow the links between voters, which are short here. The learner's answers take
+/// longer.
 #[tokio::test(start_paused = true)]
 async fn a_distant_learner_becomes_a_voter() {
     let distances = Distances::new(ms(1));
@@ -322,7 +323,7 @@ async fn a_sudden_change_of_the_links_ends_in_one_election() {
     follows_a_change::<multipaxos::MultiPaxos>().await;
 }
 
-/// On short links a dead leader is replaced within the time-outs that are configured.
+/// On short links a dead leader is replaced within the timeouts that are configured.
 async fn is_replaced<A: Runnable>(within: Duration) {
     let distances = Distances::new(ms(1));
     let protocol = A::Options::default();
@@ -354,8 +355,8 @@ fn put(value: &'static str) -> bytes::Bytes {
     kv::encode(&Operation::Put { key, value })
 }
 
-/// A leader far from the other four stretches its time-outs; its successors, near each other, do not. When it
-/// is cut off, it must not answer from its lease after another node has been elected.
+/// A leader far from the other four stretches its timeouts; its successors, near each other, do
+/// not. When it is partitioned, it must not serve lease reads after another node has been elected.
 async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
     let distances = Distances::new(ms(1));
     let nodes = distant_cluster::<A>(5, protocol, &Options::default(), &distances).unwrap();

@@ -109,7 +109,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.stop(4).await;
 
     // The same node number with another disk is not the member: the others refuse its connections.
-    fs::rename(group.folder.data(4), group.folder.0.join("kept")).unwrap();
+    fs::rename(group.directory.data(4), group.directory.0.join("kept")).unwrap();
     group.format(4);
     group.join(4, Joins::New, Some(address)).await;
     let left = *group.nodes.keys().find(|id| **id != 4).unwrap();
@@ -119,8 +119,8 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     })
     .await;
     group.stop(4).await;
-    fs::remove_dir_all(group.folder.data(4)).unwrap();
-    fs::rename(group.folder.0.join("kept"), group.folder.data(4)).unwrap();
+    fs::remove_dir_all(group.directory.data(4)).unwrap();
+    fs::rename(group.directory.0.join("kept"), group.directory.data(4)).unwrap();
     group.join(4, Joins::New, Some(address)).await;
     load.goes_on(50).await;
     load.end().await;
@@ -147,8 +147,8 @@ async fn a_multipaxos_group_is_replaced_node_by_node_under_load() {
     .await;
 }
 
-/// A node whose disk is lost comes back under its number with another disk. The group goes on without it,
-/// adds it as a learner, and counts its vote only when it has caught up.
+/// A node that lost its disk returns under the same ID with a new disk. The group continues without
+/// it, adds it as a learner, and counts its vote only once it has caught up.
 async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk: bool) {
     let mut group = Group::<A>::of_three(&format!("lost-{names_disk}"), options).await;
     let operator = group.operator.clone();
@@ -156,7 +156,7 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
     load.goes_on(200).await;
     let address = group.founders[&NodeId(2)];
     group.stop(2).await;
-    fs::remove_dir_all(group.folder.data(2)).unwrap();
+    fs::remove_dir_all(group.directory.data(2)).unwrap();
     load.goes_on(50).await;
 
     let disk = Some(group.format(2))
@@ -200,20 +200,20 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
     a_lost_disk_is_replaced::<multipaxos::MultiPaxos>(multipaxos::Options::default(), true).await;
 }
 
-/// The first node had met the old disk since its own start. It refused the new one for good, unless the two had connected while
-/// that was a learner.
+/// Regression test: a node that had seen the old disk since its own start rejected the new one
+/// permanently, unless they had connected while it was a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() {
     let mut group = Group::<raft::Raft>::of_three("unmet", raft::Options::default()).await;
     let (second, address) = (NodeId(2), group.founders[&NodeId(2)]);
     until("the first node has kept the disk of the second", || {
-        let founding = Founding::read(&RealFileSystem, &group.folder.data(1)).unwrap();
+        let founding = Founding::read(&RealFileSystem, &group.directory.data(1)).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&second))
     })
     .await;
     group.lead(3).await;
     group.stop(2).await;
-    fs::remove_dir_all(group.folder.data(2)).unwrap();
+    fs::remove_dir_all(group.directory.data(2)).unwrap();
     group.format(2);
     let any_disk = net_quic::member(second, DiskId::default(), address);
     let entry = group.readmit(any_disk).await;
@@ -252,14 +252,14 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     let mut group = Group::<raft::Raft>::of_three("behind", raft::Options::default()).await;
     let founders = group.founders.clone();
     until("the first node has kept the disk of the third", || {
-        let founding = Founding::read(&RealFileSystem, &group.folder.data(1)).unwrap();
+        let founding = Founding::read(&RealFileSystem, &group.directory.data(1)).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&NodeId(3)))
     })
     .await;
     group.stop(1).await;
     group.grow(4..=5).await;
     group.stop(3).await;
-    fs::remove_dir_all(group.folder.data(3)).unwrap();
+    fs::remove_dir_all(group.directory.data(3)).unwrap();
     let member = net_quic::member(NodeId(3), group.format(3), founders[&NodeId(3)]);
     let entry = group.readmit(member).await;
     let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
@@ -317,7 +317,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     group.stop(1).await;
     group.remove(4).await;
     group.stop(4).await;
-    fs::remove_dir_all(group.folder.data(4)).unwrap();
+    fs::remove_dir_all(group.directory.data(4)).unwrap();
     let member = net_quic::member(fourth, group.format(4), address);
     let entry = group.readmit(member).await;
     group.join(4, Joins::Again(entry), Some(address)).await;

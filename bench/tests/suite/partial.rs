@@ -1,4 +1,5 @@
-//! Partial connectivity: which algorithms go on when only some links work, side by side [Ng23 §2].
+//! Partial connectivity: compares which algorithms make progress when only some links work
+//! [Ng23 §2].
 
 use bench::harness::partial::{Shape, Verdict, fail, multipaxos_timeout};
 use multipaxos::MultiPaxos;
@@ -12,8 +13,8 @@ fn show(shape: Shape, name: &str, verdict: Verdict) {
     println!("{shape:<21} {name:<38} {progress:>9} {:>7}", verdict.epochs);
 }
 
-/// Multi-Paxos goes on within four of its election timeouts in all three cases, and its leader stops
-/// changing. The results of Raft, with and without its two remedies, are printed.
+/// Multi-Paxos recovers within four election timeouts in all three cases, and its leader
+/// stabilizes. Raft's results, with and without its two remedies, are printed.
 #[test]
 fn multipaxos_goes_on_in_every_case_of_partial_connectivity() {
     println!(

@@ -1,8 +1,8 @@
-//! When a node says that it is ready.
+//! When a node reports that it is ready.
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{Folder, TIMEOUT, free_addresses, until_free};
+use crate::support::{TIMEOUT, TestDir, free_addresses, until_free};
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, runtime::Progress};
 use multipaxos::MultiPaxos;
@@ -39,17 +39,17 @@ impl StateMachine for Count {
 }
 
 struct Nodes {
-    _folder: Folder,
+    _directory: TestDir,
     cluster: ClusterDir,
 }
 
 impl Nodes {
     fn new(name: &str) -> Self {
-        let folder = Folder::new(name);
+        let directory = TestDir::new(name);
         let addresses: Vec<_> = free_addresses(1..=3).into_values().collect();
-        let cluster = ClusterDir::open_or_create(&folder.0, &addresses).unwrap();
+        let cluster = ClusterDir::open_or_create(&directory.0, &addresses).unwrap();
         Self {
-            _folder: folder,
+            _directory: directory,
             cluster,
         }
     }

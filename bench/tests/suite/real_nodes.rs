@@ -1,8 +1,9 @@
-//! Three real nodes on loopback, with a log on disk: they answer, and a stopped one comes back from its folder.
+//! Three real nodes on loopback, with a log on disk: they answer, and a stopped one comes back from
+//! its directory.
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, CLUSTER, Folder, TIMEOUT, ask, holdings, introduce, transfer};
+use crate::support::{ANYWHERE, CLUSTER, TIMEOUT, TestDir, ask, holdings, introduce, transfer};
 use bench::app::bank;
 use bytes::Bytes;
 use consensus_core::{
@@ -21,20 +22,20 @@ use twophase::TwoPhase;
 
 const CLIENT: ClientId = ClientId(9);
 
-async fn start<A: Runnable>(ca: &ClusterCa, folder: &Folder, id: u16) -> RunningNode<A> {
-    start_behind(None, ca, folder, id).await
+async fn start<A: Runnable>(ca: &ClusterCa, directory: &TestDir, id: u16) -> RunningNode<A> {
+    start_behind(None, ca, directory, id).await
 }
 
 async fn start_behind<A: Runnable>(
     link: Option<LinkControl>,
     ca: &ClusterCa,
-    folder: &Folder,
+    directory: &TestDir,
     id: u16,
 ) -> RunningNode<A> {
     let identity = ca.issue(Role::Node(NodeId(id))).unwrap();
     let members = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
     let settings = Settings::<A> {
-        durability: Durability::fsync(folder.data(id)),
+        durability: Durability::fsync(directory.data(id)),
         link,
         ..Settings::new(CLUSTER, NodeId(id), identity, members)
     };
@@ -64,13 +65,13 @@ async fn get(client: &Client, sequence: u64, key: &'static str) -> Bytes {
     }
 }
 
-async fn a_node_comes_back_from_its_folder<A: Runnable>() {
-    let folder = Folder::new(A::NAME);
+async fn a_node_comes_back_from_its_directory<A: Runnable>() {
+    let directory = TestDir::new(A::NAME);
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        node::init(&folder.data(id), CLUSTER, NodeId(id)).unwrap();
-        nodes.insert(id, start::<A>(&ca, &folder, id).await);
+        node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
+        nodes.insert(id, start::<A>(&ca, &directory, id).await);
     }
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
@@ -91,7 +92,7 @@ async fn a_node_comes_back_from_its_folder<A: Runnable>() {
         put(&client, sequence, "second").await;
     }
 
-    let back = start::<A>(&ca, &folder, 2).await;
+    let back = start::<A>(&ca, &directory, 2).await;
     assert_eq!(back.boot().0, 2);
     nodes.insert(2, back);
     // With another node removed, everything from here on needs the restarted one.
@@ -107,30 +108,30 @@ async fn a_node_comes_back_from_its_folder<A: Runnable>() {
 }
 
 #[tokio::test]
-async fn a_paxos_node_comes_back_from_its_folder() {
-    a_node_comes_back_from_its_folder::<paxos::Paxos>().await;
+async fn a_paxos_node_comes_back_from_its_directory() {
+    a_node_comes_back_from_its_directory::<paxos::Paxos>().await;
 }
 
 #[tokio::test]
-async fn a_raft_node_comes_back_from_its_folder() {
-    a_node_comes_back_from_its_folder::<raft::Raft>().await;
+async fn a_raft_node_comes_back_from_its_directory() {
+    a_node_comes_back_from_its_directory::<raft::Raft>().await;
 }
 
 #[tokio::test]
-async fn a_multipaxos_node_comes_back_from_its_folder() {
-    a_node_comes_back_from_its_folder::<multipaxos::MultiPaxos>().await;
+async fn a_multipaxos_node_comes_back_from_its_directory() {
+    a_node_comes_back_from_its_directory::<multipaxos::MultiPaxos>().await;
 }
 
 /// The coordinator and a participant stop and restart between transfers. In the end every node holds exactly
 /// what was committed.
 #[tokio::test]
 async fn transfers_survive_the_nodes_that_made_them() {
-    let folder = Folder::new("transfers");
+    let directory = TestDir::new("transfers");
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        node::init(&folder.data(id), CLUSTER, NodeId(id)).unwrap();
-        nodes.insert(id, start::<TwoPhase>(&ca, &folder, id).await);
+        node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
+        nodes.insert(id, start::<TwoPhase>(&ca, &directory, id).await);
     }
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
@@ -140,7 +141,7 @@ async fn transfers_survive_the_nodes_that_made_them() {
         transfer(&client, CLIENT, &mut sequence, 20).await;
         committed += 20;
         nodes.remove(&gone).unwrap().shutdown().await.unwrap();
-        nodes.insert(gone, start::<TwoPhase>(&ca, &folder, gone).await);
+        nodes.insert(gone, start::<TwoPhase>(&ca, &directory, gone).await);
     }
     let client = connect(introduce(nodes.values())).unwrap();
     for (node, each) in [(1, -2), (2, 1), (3, 1)] {
@@ -157,14 +158,14 @@ async fn transfers_survive_the_nodes_that_made_them() {
 /// attempt of the session.
 #[tokio::test]
 async fn a_session_makes_no_transfer_twice() {
-    let folder = Folder::new("once");
+    let directory = TestDir::new("once");
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let link = LinkControl::new(1);
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        node::init(&folder.data(id), CLUSTER, NodeId(id)).unwrap();
+        node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
         let link = (id == 1).then(|| link.clone());
-        let node = start_behind::<TwoPhase>(link, &ca, &folder, id).await;
+        let node = start_behind::<TwoPhase>(link, &ca, &directory, id).await;
         nodes.insert(id, node);
     }
     let identity = ca.issue(Role::Client).unwrap();
@@ -200,16 +201,16 @@ async fn a_session_makes_no_transfer_twice() {
 }
 
 #[tokio::test]
-async fn a_folder_that_was_never_formatted_does_not_become_a_node() {
-    let folder = Folder::new("unformatted");
+async fn a_directory_that_was_never_formatted_does_not_become_a_node() {
+    let directory = TestDir::new("unformatted");
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let members = BTreeMap::from([(NodeId(1), ANYWHERE.into())]);
     let settings = Settings::<paxos::Paxos> {
-        durability: Durability::fsync(folder.data(1)),
+        durability: Durability::fsync(directory.data(1)),
         ..Settings::new(CLUSTER, NodeId(1), identity, members)
     };
     let error = node::start(settings).await.unwrap_err();
     assert!(matches!(error, node::StartError::Log(_)), "{error}");
-    assert!(!folder.data(1).exists(), "a start leaves nothing behind");
+    assert!(!directory.data(1).exists(), "a start leaves nothing behind");
 }

@@ -1,11 +1,12 @@
-//! Upgrade of data: folders written by the first release open without loss, and the cluster goes on.
+//! Data upgrade: directories written by the first release open without loss, and the cluster keeps
+//! working.
 //!
-//! `released_folders/folders.tar.gz` holds a group of three nodes for each protocol, with its certificates.
-//! `released_folders/make.rs` is the program that made them.
+//! `released_folders/folders.tar.gz` holds a group of three nodes for each protocol, with its
+//! certificates. `released_folders/make.rs` is the program that made them.
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, Folder, ask, holdings, introduce, transfer, until};
+use crate::support::{ANYWHERE, TestDir, ask, holdings, introduce, transfer, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, ClientId, Contract, NodeId, Wire,
@@ -23,8 +24,8 @@ use net_quic::{
 };
 use std::{fs, io::Read as _, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
-/// One group's folder as the release left it.
-struct Group(Folder);
+/// One group's directory as the release left it.
+struct Group(TestDir);
 
 impl Group {
     /// Unpacks the files of one group. `tar` writes a header of 512 bytes before each file, and pads the file
@@ -33,7 +34,7 @@ impl Group {
         let packed = include_bytes!("released_folders/folders.tar.gz");
         let mut tar = Vec::new();
         GzDecoder::new(&packed[..]).read_to_end(&mut tar).unwrap();
-        let group = Self(Folder::new(&format!("released-{name}")));
+        let group = Self(TestDir::new(&format!("released-{name}")));
         let text = |bytes: &[u8]| {
             let end = bytes.iter().position(|byte| *byte == 0 || *byte == b' ');
             String::from_utf8(bytes[..end.unwrap_or(bytes.len())].to_vec()).unwrap()
@@ -122,7 +123,7 @@ async fn values_are_there_and_go_on(client: &Client, run: u64) {
     }
 }
 
-/// Any two nodes have everything: the folders are opened twice, with different pairs.
+/// Any two nodes have everything: the directories are opened twice, with different pairs.
 async fn values_open_whole<A: Runnable>() {
     let group = Group::unpack(A::NAME);
     for id in 1..=3 {
@@ -140,7 +141,7 @@ async fn values_open_whole<A: Runnable>() {
             node.shutdown().await.unwrap();
         }
     }
-    // The first start with this release has recorded the founders.
+    // The first start with this release has recorded the initial members.
     for id in 1..=3 {
         let founding = Founding::read(&RealFileSystem, &group.data(id))
             .unwrap()
@@ -170,17 +171,17 @@ async fn values_open_whole<A: Runnable>() {
 }
 
 #[tokio::test]
-async fn a_raft_groups_folders_open_whole() {
+async fn a_raft_groups_directories_open_whole() {
     values_open_whole::<raft::Raft>().await;
 }
 
 #[tokio::test]
-async fn a_multipaxos_groups_folders_open_whole() {
+async fn a_multipaxos_groups_directories_open_whole() {
     values_open_whole::<multipaxos::MultiPaxos>().await;
 }
 
 #[tokio::test]
-async fn a_paxos_groups_folders_open_whole() {
+async fn a_paxos_groups_directories_open_whole() {
     values_open_whole::<paxos::Paxos>().await;
 }
 
@@ -204,18 +205,18 @@ async fn holdings_open_whole<A: Runnable>() {
 }
 
 #[tokio::test]
-async fn folders_of_two_phase_commit_open_whole() {
+async fn directories_of_two_phase_commit_open_whole() {
     holdings_open_whole::<twophase::TwoPhase>().await;
 }
 
 #[tokio::test]
-async fn folders_of_three_phase_commit_open_whole() {
+async fn directories_of_three_phase_commit_open_whole() {
     holdings_open_whole::<threephase::ThreePhase>().await;
 }
 
 /// Node 4 was added and node 3 removed. The log contains that, and no configuration can override it.
 #[tokio::test]
-async fn a_folder_whose_log_contains_a_membership_keeps_that() {
+async fn a_directory_whose_log_contains_a_membership_keeps_that() {
     let group = Group::unpack("raft-changed");
     let (nodes, client) = group.run::<raft::Raft>(&[1, 2, 4]).await;
     values_are_there_and_go_on(&client, 0).await;

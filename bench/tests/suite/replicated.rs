@@ -291,7 +291,7 @@ fn tp32_a_late_proposal_of_a_deposed_host_never_commits() {
     assert_eq!(ends, both.map(|node| (node, atomic_commit::Outcome::Abort)));
 }
 
-/// Otherwise clients wait for their time-outs, and a report shows a longer outage than there was.
+/// Otherwise clients wait for their timeouts, and a report shows a longer outage than there was.
 #[test]
 fn a_deposed_host_says_that_it_coordinates_no_more() {
     let mut deposed = Deposed::new(Options::default());
@@ -437,7 +437,8 @@ fn a_newer_snapshot_may_come_while_the_disk_is_at_an_older_one() {
     }
 }
 
-/// A cluster whose first host is cut off, and the machine that hosts instead. Nothing is kept behind a snapshot.
+/// A cluster whose first host is partitioned, and the machine that takes over. No entries are kept
+/// behind a snapshot.
 fn one_is_away(mut options: Options<bench::replicated::Over<raft::Raft>>) -> (Deposed, NodeId) {
     options.group.keep_bytes = 0;
     let mut cluster = Deposed::new(options);
@@ -529,12 +530,12 @@ fn no_snapshot_is_taken_for_room_while_one_is_sent() {
     }
     let parts = cluster.world.sent_of("Snapshot") - sent;
     assert_eq!(compacted(&cluster), first, "after {parts} parts");
-    // It goes on.
+    // The cluster still makes progress.
     cluster.pass(5);
     assert!(cluster.world.sent_of("Snapshot") - sent > parts);
 }
 
-/// Clients go on writing, so newer snapshots are taken while parts of one are on their way.
+/// Clients keep writing, so newer snapshots are taken while chunks of one are in flight.
 #[test]
 fn who_was_away_catches_up_while_clients_write() {
     let options = Options::<bench::replicated::Over<raft::Raft>> {

@@ -49,7 +49,7 @@ async fn add(client: &Client) {
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
 }
 
-/// Connections outlast this test, so only signs of life tell the others that it is lost.
+/// Connections outlast this test, so only liveness probes reveal the failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_at_rest_gets_another_leader_when_its_machine_is_lost() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();

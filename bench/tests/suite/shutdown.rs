@@ -1,4 +1,4 @@
-//! What a node asks of its service before it stops.
+//! The requests that a node makes of its service before it stops.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 
 const NODE: NodeId = NodeId(2);
 
-/// Notes what it is asked to manage.
+/// Records the management requests that it receives.
 #[derive(Clone, Default)]
 struct Asked(Arc<Mutex<Vec<Manage>>>);
 

@@ -1,4 +1,4 @@
-//! What a node knows about its own disk, and what it tells its peers.
+//! A node's knowledge of its own disk, and the claim that it sends to peers.
 
 use crate::{
     DiskId, Index, NodeId,
@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct OwnDisk {
     id: DiskId,
-    /// Memberships from this index on mean this disk when they list the node as unnamed.
+    /// From this index on, a membership that lists the node as unnamed refers to this disk.
     unnamed_from: Option<Index>,
     /// The group has never had another disk under this node ID.
     is_first: bool,
@@ -40,7 +40,8 @@ impl OwnDisk {
         }
     }
 
-    /// A disk that may replace an earlier disk of the same node. Only entries with its ID mean it.
+    /// A disk that may replace an earlier disk of the same node. Only entries with its ID refer to
+    /// it.
     #[must_use]
     pub const fn replacement(id: DiskId) -> Self {
         Self {
@@ -65,7 +66,7 @@ impl OwnDisk {
         self.id
     }
 
-    /// The first index at which an unnamed member means this disk, if any.
+    /// The first index at which an unnamed member refers to this disk, if any.
     #[must_use]
     pub const fn unnamed_from(&self) -> Option<Index> {
         self.unnamed_from
@@ -77,7 +78,7 @@ impl OwnDisk {
         self.unnamed_from == Some(Index::ZERO)
     }
 
-    /// Whether `member`, as the membership at `index` lists this node, means this disk.
+    /// Whether `member`, this node's entry in the membership at `index`, refers to this disk.
     #[must_use]
     pub fn is_meant_by(&self, index: Index, member: &Member) -> bool {
         match member.disk == DiskId::default() {
@@ -129,17 +130,17 @@ impl OwnDisk {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Standing {
-    /// The disk bootstrapped the group. Also stands for a peer whose release cannot say more.
+    /// The disk bootstrapped the group. Also assumed for a peer whose release sends no standing.
     Initial,
     /// The disk may replace an earlier one, and its log does not yet have the entry that adds it.
     Joining,
     /// The disk was added later, and holds everything that earlier disks of the node acknowledged.
-    /// The committed membership at this index means the disk; zero if no such index is known.
+    /// The committed membership at this index refers to the disk; zero if no such index is known.
     Added(Index),
 }
 
 impl Standing {
-    /// The index of a committed membership that means the disk; zero if none is known.
+    /// The index of a committed membership that refers to the disk; zero if none is known.
     #[must_use]
     pub const fn listed_at(self) -> Index {
         match self {
@@ -202,7 +203,7 @@ impl Roster {
     }
 }
 
-/// What a node tells a peer about its disk.
+/// A node's statement to a peer about its disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Claim {

@@ -1,4 +1,5 @@
-//! Node identity and admission: which disk a membership entry means, and whose messages a node accepts.
+//! Node identity and admission: which disk a membership entry refers to, and whose messages a node
+//! accepts.
 //!
 //! A node that has lost its disk returns under its old node ID with a new [`DiskId`]. The new disk
 //! has forgotten the votes, promises and acknowledgements of the old one, so no quorum may count
@@ -6,16 +7,18 @@
 //! with the new disk ID. Two rules keep the disks apart, whatever part of that history each node
 //! has missed:
 //!
-//! 1. **A membership entry applies to a node only if it means the node's current disk**
+//! 1. **A membership entry applies to a node only if it refers to the node's current disk**
 //!    ([`OwnDisk::is_meant_by`]). A new disk replays old entries and snapshots that list its node
 //!    ID as a voter. Until its log has the entry that adds this disk, the node does not campaign,
 //!    vote, promise or serve. This costs no liveness: a learner is promoted only after it has
 //!    stored that entry.
 //! 2. **A node exchanges messages with a peer only if [`admit`] accepts the peer's disk.** The peer
-//!    sends a [`Claim`]; the receiver compares it with its own [`Roster`]. A receiver that has
-//!    missed the readmission accepts the new disk only when that disk has caught up. From then on
-//!    the new disk holds everything that the old one acknowledged, so it cannot help an outdated
-//!    leader or candidate, and it may be the only node from which the receiver can catch up.
+//!    sends a [`Claim`] with its disk ID and the index of the newest committed membership that
+//!    lists that disk. Normally the receiver accepts only the disk that its own [`Roster`] lists.
+//!    If the claimed index is beyond the receiver's commit index, the receiver may have missed the
+//!    readmission, and accepts the new disk. A disk can make that claim only after it has caught
+//!    up. It then holds everything that the old disk acknowledged, so it cannot help a stale leader
+//!    or candidate, and it may be the only node from which the receiver can catch up.
 //!
 //! The QUIC handshake, hosts of groups, shards and the simulator all call [`admit`].
 

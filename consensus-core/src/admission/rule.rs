@@ -3,7 +3,7 @@
 use super::{Claim, Roster, Standing};
 use crate::{DiskId, Index, NodeId};
 
-/// What a node knows about a peer's disks apart from its log.
+/// A node's knowledge of a peer's disks from sources other than its log.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct PeerHistory<'a> {
@@ -31,8 +31,8 @@ pub enum Rejection {
     /// The node is a member with another disk, and nothing shows that this disk is the later one.
     #[error("another disk under the same node id")]
     OtherDisk,
-    /// The disk is not the one with which the node bootstrapped the group, and has not caught up
-    /// with its readmission.
+    /// The disk is not the node's bootstrap disk, and has not yet caught up to the entry that
+    /// readmits it.
     #[error(
         "this node founded the group with another disk, which had made promises: the group has to \
          readmit it (`--rejoin`). If the group has, the two nodes connect as soon as one of them has \
@@ -45,7 +45,7 @@ pub enum Rejection {
 ///
 /// `rosters` has one entry for each replicated log that the messages may concern, and every log
 /// must accept the disk. `None` stands for a fixed membership, or for one that is not known yet:
-/// the peer is then taken for a voting initial member.
+/// the peer is then treated as a voting initial member.
 ///
 /// Call it again whenever `rosters` changes. See the [module](super) for the reasoning.
 ///

@@ -1,16 +1,16 @@
 //! Strict serializability check of transactions on several keys.
 //!
-//! A serial order has to explain what every transaction read, and must not reverse two transactions of which
-//! one had ended before the other began. To find such an order for any history takes exponential
-//! time. It is easy when clients append to lists and every element is unique, because one read then shows the
-//! order of all writes to its key. Each transaction that has to come before another is an edge of a graph:
+//! A serial order must explain every transaction's reads, and must respect real time: a transaction
+//! that finished before another started comes first. Finding such an order takes exponential time
+//! in general. It is easy when clients append unique elements to lists, because one read then
+//! reveals the order of all writes to its key. The constraints form a graph:
 //!
-//! | edge | because |
+//! | edge | reason |
 //! |---|---|
-//! | writer → next writer | their elements stand in this order |
-//! | writer → reader | the reader has seen the element |
-//! | reader → writer | it has not |
-//! | any → any | the first had its answer strictly before the second was called |
+//! | writer → next writer | their elements appear in this order |
+//! | writer → reader | the reader saw the element |
+//! | reader → writer | the reader did not see the element |
+//! | any → any | the first returned strictly before the second was invoked |
 //!
 //! The history is strictly serializable exactly if the graph has no cycle. Time and memory grow with the
 //! number of operations and of elements read.
@@ -24,20 +24,21 @@ use alloc::{
     vec::Vec,
 };
 
-/// One transaction as its client saw it. Transactions that were certainly not carried out have no entry.
+/// One transaction as its client saw it. Transactions that were certainly not executed have no
+/// entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     /// The element that it appends. Unique in the history.
     pub element: u64,
     /// When the client made the call, on one clock for the whole history.
     pub invoked: Time,
-    /// When the client had the answer that it was carried out. None: unknown. It may have taken effect at any
-    /// moment after the call, or never.
+    /// When the client learned that it committed. `None` if the outcome is unknown: it may have
+    /// taken effect at any time after the call, or never.
     pub returned: Option<Time>,
     /// The keys whose lists it appends to.
     pub appended: Vec<u64>,
-    /// The lists that it has read, each as it was before its own append. Of a transaction with unknown outcome,
-    /// what it must have read if it has taken effect.
+    /// The lists that it read, each before its own append. For an unknown outcome, the lists that
+    /// it must have read if it took effect.
     pub read: Vec<(u64, Vec<u64>)>,
 }
 
@@ -53,8 +54,8 @@ fn broken(detail: String) -> Unserializable {
     Unserializable { detail }
 }
 
-/// The transactions of a history, by their place in it, and the moments between them. `before[a]` are those
-/// that have to come after `a`.
+/// The dependency graph. Its points are the transactions, by history index, followed by auxiliary
+/// points. `before[a]` lists the points that `a` must precede.
 struct Graph<'a> {
     entries: &'a [Entry],
     before: Vec<Vec<(usize, Edge)>>,
@@ -68,7 +69,7 @@ enum Edge {
 }
 
 impl Graph<'_> {
-    /// Adds a point that is no transaction.
+    /// Adds an auxiliary point.
     fn point(&mut self) -> usize {
         self.before.push(Vec::new());
         self.before.len() - 1
@@ -87,7 +88,8 @@ impl Graph<'_> {
         let returned = returned.filter_map(|(place, entry)| Some((entry.returned?, place)));
         let mut returned: Vec<(Time, usize)> = returned.collect();
         returned.sort_unstable();
-        // One point for each answer, in their order: everything that had ended by then comes before it.
+        // Chain one point per response, in time order. Every transaction that had returned by then
+        // precedes it.
         let mut points: Vec<(Time, usize)> = Vec::with_capacity(returned.len());
         for (at, place) in returned {
             let point = self.point();
@@ -179,10 +181,10 @@ struct Ends {
     last: Option<usize>,
 }
 
-/// Judges a history. Entries may come in any order. Returns how many there are.
+/// Checks a history, whose entries may be in any order. Returns the number of entries.
 ///
 /// # Errors
-/// The transactions that no order explains, or the lists that cannot be of one history.
+/// The transactions that no order explains, or the lists that contradict each other.
 pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
     let mut places = BTreeMap::new();
     for (place, entry) in entries.iter().enumerate() {
@@ -208,7 +210,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         entries,
         before: vec![Vec::new(); entries.len()],
     };
-    // The point behind the last element that was read of each key.
+    // For each key, the points after the last element that was read.
     let mut ends = BTreeMap::new();
     // A transaction with unknown outcome has taken effect if an element of it was read.
     let mut happened: Vec<bool> = entries
@@ -274,7 +276,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
             }
         }
         for key in &entry.appended {
-            // Carried out, and not read by any client: it comes behind everything that was read.
+            // An append that no client read comes after all elements that were read.
             let Some(ends) = ends
                 .get_mut(key)
                 .filter(|ends| !ends.known.contains(&place))
@@ -344,7 +346,7 @@ mod tests {
         // Only one of them can have found the list empty.
         let other = entry(4, (1, 9), &[1], &[(1, &[])]);
         assert!(check(&[one.clone(), other]).is_err());
-        // Nobody can find it empty after that.
+        // No later transaction can find it empty.
         assert!(check(&[one, entry(5, (10, 11), &[], &[(1, &[])])]).is_err());
     }
 

@@ -1,4 +1,4 @@
-//! Membership changes, for every protocol that lets its members change.
+//! Membership changes, shared by all protocols that support them.
 
 use super::replicated_log::{Manifest, Member, MemberChange, Membership, Reason};
 use crate::{
@@ -14,12 +14,12 @@ fn take(list: &mut Vec<Member>, node: NodeId) -> Option<Member> {
 }
 
 impl Membership {
-    /// This group after `changes`, all at once. `caught_up` says whether a learner may vote: a voter
-    /// far behind would stall the quorum [Ongaro14 §4.2.1].
+    /// The membership after applying `changes` atomically. `caught_up` says whether a learner may
+    /// be promoted, since a lagging voter would stall commits [Ongaro14 §4.2.1].
     ///
     /// # Errors
-    /// [`Reason::Impossible`] when a change makes no sense or no member, or more than [`Members::MAX`],
-    /// would vote; [`Reason::TooFarBehind`] for a learner that may not vote yet.
+    /// [`Reason::Impossible`] if a change is invalid, or would leave no voter or more than
+    /// [`Members::MAX`]; [`Reason::TooFarBehind`] for a learner that has not caught up.
     pub fn changed(
         &self,
         changes: &[MemberChange],
@@ -28,7 +28,8 @@ impl Membership {
         let mut next = self.clone();
         let members = self.nodes();
         for change in changes {
-            // A node that is removed and added in one step would be taken for the member that it was, with another disk.
+            // If a node were removed and added in one step, its new disk would be mistaken for the
+            // old member.
             if matches!(change, MemberChange::AddLearner(member) if members.contains(&member.node))
             {
                 return Err(Reason::Impossible);
@@ -100,7 +101,7 @@ impl Membership {
         all.chain(&self.learners).map(|m| m.node).collect()
     }
 
-    /// Reads the payload of a log entry that holds a membership; none when it cannot be read.
+    /// Decodes the payload of a membership entry. Returns `None` if it is invalid.
     #[must_use]
     pub fn from_entry(payload: &[u8]) -> Option<Self> {
         let mut input = Decoder::new(Bytes::copy_from_slice(payload));
@@ -108,7 +109,7 @@ impl Membership {
         membership.is_sound().then_some(membership)
     }
 
-    /// Whether there are voters, none of them twice, and not too many, also among those that leave.
+    /// Whether the voters, and any outgoing voters, are non-empty, distinct and not too many.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let are_sound =
@@ -116,7 +117,7 @@ impl Membership {
         are_sound(&self.voters) && (self.outgoing.is_empty() || are_sound(&self.outgoing))
     }
 
-    /// The payload of a log entry that holds a membership.
+    /// Encodes the payload of a membership entry.
     #[must_use]
     pub fn to_entry(&self) -> Vec<u8> {
         let mut payload = Vec::new();
@@ -136,8 +137,8 @@ impl Run {
 }
 
 impl Manifest {
-    /// The last membership decided by the snapshot's last entry, and the entry that decided it where
-    /// that is known; whether or not it holds yet.
+    /// The newest membership decided up to the snapshot's last entry, even if it is not in effect
+    /// yet. The index is that of its entry if known, and otherwise the snapshot's.
     #[must_use]
     pub fn newest(&self) -> (Index, &Membership) {
         let coming = self.coming.last();

@@ -1,11 +1,12 @@
-//! Contracts between applications and protocols: the requests and events of each. Applications, clients,
-//! checks, scenarios and benchmarks are written once a contract, and work with every protocol that speaks it.
+//! Contracts between applications and protocols, each a set of requests and events. Applications,
+//! clients, checks, scenarios and benchmarks are written once per contract, and work with every
+//! protocol that implements it.
 //!
-//! | contract | agrees on | spoken by |
+//! | contract | agrees on | implemented by |
 //! |---|---|---|
-//! | [`register`] | one value an instance | `paxos` |
+//! | [`register`] | one value per instance | `paxos` |
 //! | [`replicated_log`] | a sequence of commands | `multipaxos`, `raft` |
-//! | [`atomic_commit`] | all or nothing | `twophase`, `threephase` |
+//! | [`atomic_commit`] | commit or abort | `twophase`, `threephase` |
 
 pub mod atomic_commit;
 mod history;

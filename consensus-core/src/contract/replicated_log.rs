@@ -1,13 +1,14 @@
 //! Replicated log contract: agreement on a sequence of commands.
 //!
-//! Laws, for every protocol that speaks this contract:
-//! 1. *State machine safety*: the runs of [`Event::Committed`], concatenated, are the same sequence
-//!    at every node and for ever; one node may be behind another.
+//! Every protocol that implements this contract guarantees:
+//! 1. *State machine safety*: the concatenated runs of [`Event::Committed`] are a prefix of one
+//!    sequence, which is the same on all nodes and never changes.
 //! 2. A command is committed at most once for each time it was proposed.
-//! 3. *Read freshness*: the index of a [`Event::ReadReady`] covers every command that was committed
-//!    anywhere before the read was requested. The application answers when it has applied it.
-//! 4. [`Event::LeaderChanged`] is never missed and its epochs never decrease.
-//! 5. Snapshots are exchanged as [`Manifest`]s only; the driver moves the bytes.
+//! 3. *Read freshness*: the index of an [`Event::ReadReady`] covers every command that was
+//!    committed anywhere before the read was requested. The application responds once it has
+//!    applied that index.
+//! 4. [`Event::LeaderChanged`] is never skipped, and its epochs never decrease.
+//! 5. Snapshots are exchanged as [`Manifest`]s only; the driver transfers the bytes.
 
 pub use super::history::History;
 pub use super::view::{LogRole, LogView, PeerView};
@@ -20,145 +21,147 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
-/// What the application asks of its node. Rare variants are boxed: every command moves through queues
-/// of these.
+/// A request from the application to its node. Rare variants are boxed, because every command
+/// passes through queues of this type.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Request {
     /// Append commands to the log. Followed by [`Event::Rejected`], or by [`Event::Appended`] when
     /// there is a token; and by [`Event::Committed`] if they survive.
     Propose {
-        /// Asks for the place of the first command.
+        /// If set, [`Event::Appended`] reports the index of the first command.
         token: Option<Token>,
         /// One or more.
         commands: Commands,
     },
-    /// A linearizable read, at the leader or, where the protocol can ask the leader, at any node.
-    /// Answered by [`Event::ReadReady`] or [`Event::Rejected`].
+    /// A linearizable read, at the leader or, if the protocol forwards reads, at any node.
+    /// Completed by [`Event::ReadReady`] or [`Event::Rejected`].
     Read {
-        /// Ties the answer to the request.
+        /// Identifies the request in its response.
         token: Token,
     },
-    /// Change the membership of the group. Answered by [`Event::MembersChanged`] (on append) or
+    /// Change the group's membership. Completed by [`Event::MembersChanged`] (on append) or
     /// [`Event::Rejected`].
     ChangeMembers {
-        /// Ties the answer to the request.
+        /// Identifies the request in its response.
         token: Token,
-        /// What to change, all at once.
+        /// The changes, applied atomically.
         changes: Vec<MemberChange>,
     },
-    /// Hand leadership to `to`, or to the most advanced follower. Answered by
-    /// [`Event::LeaderChanged`] or [`Event::Rejected`].
+    /// Transfer leadership. Completed by [`Event::LeaderChanged`] or [`Event::Rejected`].
     TransferLeadership {
-        /// Ties the answer to the request.
+        /// Identifies the request in its response.
         token: Token,
-        /// The transfer target; the most advanced follower when none is named.
+        /// The target; `None` selects the most up-to-date follower.
         to: Option<NodeId>,
     },
-    /// Stop waiting for a request, which may still be carried out. Nothing more is reported for this
-    /// token. But an event that waits for the disk by now may still come, so use no token twice.
+    /// Stop waiting for a request, which may still be executed. No new events are emitted for this
+    /// token. One that is already waiting for the disk may still arrive, so never reuse a token.
     Cancel {
         /// The request.
         token: Token,
     },
-    /// A snapshot is whole, synced and verified on this node's disk; what it covers may leave the
-    /// log.
+    /// A local snapshot is complete, durable and verified, so the entries that it covers may be
+    /// compacted.
     SnapshotTaken(Box<Manifest>),
-    /// Bytes of a snapshot reached `to`: counts as contact in both directions.
+    /// A snapshot transfer made progress. Counts as contact with `peer`, on both sides.
     SnapshotProgress {
-        /// The receiver or, at the receiver, the sender.
+        /// The other side of the transfer.
         peer: NodeId,
-        /// Which snapshot.
+        /// The snapshot.
         id: SnapshotId,
         /// Bytes so far.
         bytes: u64,
     },
-    /// A snapshot announced by a leader is whole, synced and verified here.
+    /// A snapshot announced by a leader has been received, synced and verified.
     SnapshotReceived {
         /// The node that sent it.
         from: NodeId,
-        /// What it is.
+        /// The snapshot's manifest.
         manifest: Box<Manifest>,
     },
-    /// A transfer failed and may be tried again.
+    /// A transfer failed and may be retried.
     SnapshotFailed {
         /// The other side.
         peer: NodeId,
-        /// Which snapshot.
+        /// The snapshot.
         id: SnapshotId,
     },
 }
 
-/// What the node reports to its application.
+/// An event that the node reports to its application.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// These entries are committed; they follow those of the event before. After a restart all entries
-    /// since the newest snapshot are reported again: an application begins with that snapshot's state, or
-    /// with an empty one.
+    /// These entries are committed, and follow those of the previous event. After a restart, all
+    /// entries since the newest snapshot are reported again: the application starts from that
+    /// snapshot, or from an empty state.
     Committed(Run),
-    /// The commands of a proposal with a token stand at `first` and after, under `epoch`. If another
-    /// epoch's entry commits there, they certainly do not. It may come as late as the [next event](Self::can_wait).
+    /// The commands of a proposal with a token were appended from index `first`, in `epoch`. If an
+    /// entry of another epoch commits there, they certainly do not. Delivery may be deferred until
+    /// the [next event](Self::can_wait).
     Appended {
         /// The proposal.
         token: Token,
-        /// Where its first command stands.
+        /// The index of its first command.
         first: Index,
-        /// Under which authority.
+        /// The epoch of its entries.
         epoch: Epoch,
     },
-    /// The read may be answered once `index` is applied.
+    /// The read may be served once `index` is applied.
     ReadReady {
         /// The read.
         token: Token,
-        /// How far the state must have come.
+        /// The index that must be applied first.
         index: Index,
     },
-    /// The leader, as this node knows it; none while an election is on.
+    /// The leader known to this node has changed.
     LeaderChanged {
-        /// The authority; never lower than the one before. A new one each time that a node begins to lead, after its restart
-        /// too: by it a [`LogClock`](crate::LogClock) tells a leader's time from that of the one before.
+        /// Never decreases. It is new each time a node becomes leader, even after a restart, so a
+        /// [`LogClock`](crate::LogClock) can tell one leader's clock from its predecessor's.
         epoch: Epoch,
-        /// Its holder.
+        /// The leader; `None` during an election.
         leader: Option<NodeId>,
     },
-    /// The membership from now on: on append, on truncation back to the one before, at the
-    /// start, and at a removed node that learns it from other nodes, because its own log does not contain the change.
+    /// The current membership. Emitted at startup, on append, when a truncation restores the
+    /// previous one, and when a removed node learns of its removal from a peer because its own log
+    /// lacks the change.
     MembersChanged {
-        /// The log entry that holds it; zero for the initial configuration.
+        /// The index of the membership entry; zero for the initial membership.
         index: Index,
-        /// All of them.
+        /// The members.
         members: Box<Membership>,
     },
-    /// Send a snapshot of this node to a peer that is too far behind: the newest, or the one before if part of it may have
-    /// arrived there. An order for one that is on its way already changes nothing.
+    /// Send a local snapshot to a peer that is too far behind: the newest one, or an earlier one
+    /// whose transfer can resume. Has no effect if that transfer is already in progress.
     ///
     /// A [checkpoint](SnapshotId::is_checkpoint) is never sent. The application takes a full
     /// snapshot instead, which the protocol orders as soon as it gets [`Request::SnapshotTaken`].
     SendSnapshot {
         /// The receiver.
         to: NodeId,
-        /// What to send.
+        /// The snapshot's manifest.
         manifest: Box<Manifest>,
     },
-    /// Replace the state by this snapshot; what is committed next follows it.
+    /// Replace the state with this snapshot. The next committed entries follow it.
     Restore(Box<Manifest>),
-    /// Certainly not done.
+    /// The request was certainly not executed.
     Rejected {
         /// The request; none for a proposal without a token.
         token: Option<Token>,
-        /// Why not, and where to retry.
+        /// The reason, which says where to retry.
         reason: Reason,
     },
 }
 
 impl Event {
-    /// Whether an application needs this only to understand the events after it: a node need not wake a thread for it.
+    /// Whether the application needs this event only to interpret later ones, so that no thread has
+    /// to be woken for it.
     #[must_use]
     pub const fn can_wait(&self) -> bool {
         matches!(self, Self::Appended { .. })
     }
 }
 
-/// Why a request was certainly not carried out, and whether and where to retry.
+/// Why a request was certainly not executed, and whether and where to retry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Reason {
@@ -169,9 +172,9 @@ pub enum Reason {
     },
     /// Retry here, later.
     Busy,
-    /// Retry when the change that stands at this index is committed.
+    /// Retry once the pending membership change is committed.
     ChangePending {
-        /// Where it stands.
+        /// The index of that change.
         index: Index,
     },
     /// Retry when this node has caught up.
@@ -179,9 +182,9 @@ pub enum Reason {
         /// The node that is behind.
         node: NodeId,
     },
-    /// Never: the change makes no sense, such as the removal of the last voter.
+    /// Do not retry: the request is invalid, such as the removal of the last voter.
     Impossible,
-    /// A transfer of leadership was given up; service has resumed.
+    /// A leadership transfer timed out, and the leader has resumed serving.
     TransferFailed,
 }
 
@@ -190,7 +193,7 @@ pub enum Reason {
 pub enum MemberChange {
     /// Add a node that receives the log but does not vote.
     AddLearner(Member),
-    /// Let a learner vote; refused while it is behind.
+    /// Make a learner a voter. Rejected while it lags.
     Promote(NodeId),
     /// Make a voter a learner again.
     Demote(NodeId),
@@ -205,9 +208,9 @@ pub enum MemberChange {
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// The disk that it was added with; zero when the group does not check.
+    /// The ID of the disk that it was added with; zero if none was given.
     pub disk: DiskId,
-    /// What the application attaches, such as an address for the transport. Opaque to the protocol.
+    /// Application data, such as an address for the transport. Opaque to the protocol.
     pub context: Bytes,
 }
 
@@ -231,7 +234,7 @@ impl Field for Member {
 pub struct Membership {
     /// The nodes that vote.
     pub voters: Vec<Member>,
-    /// The nodes that also vote while a joint change is under way.
+    /// The previous voters, which also vote during joint consensus.
     pub outgoing: Vec<Member>,
     /// The nodes that only receive the log.
     pub learners: Vec<Member>,
@@ -252,7 +255,7 @@ impl Field for Membership {
     }
 }
 
-/// Names one snapshot of one node.
+/// Identifies one snapshot of one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct SnapshotId(pub u128);
 
@@ -301,10 +304,10 @@ impl Field for SnapshotId {
     }
 }
 
-/// What a snapshot is, without its bytes.
+/// A snapshot's metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Manifest {
-    /// Its name.
+    /// Its ID.
     pub id: SnapshotId,
     /// The last entry that it covers.
     pub index: Index,
@@ -312,11 +315,11 @@ pub struct Manifest {
     pub epoch: Epoch,
     /// The membership that decides the entry after it.
     pub members: Membership,
-    /// Memberships decided by then that take effect only at later entries, each with the entry that
-    /// holds it. Empty where a change takes effect at once. A protocol that needs former memberships puts them before
-    /// these, followed by the present one.
+    /// Memberships that were decided by then but take effect later, each with the index of its
+    /// entry. Empty if changes take effect immediately. A protocol that needs former memberships
+    /// lists them first, followed by the current one.
     pub coming: Vec<(Index, Membership)>,
-    /// Bytes of the file.
+    /// The file size in bytes.
     pub size: u64,
 }
 

@@ -46,7 +46,7 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         }
     }
 
-    /// Other machines learn by a transaction who leads.
+    /// Machines without a replica learn the leader only through transactions.
     fn elects_leader(config: &Config<H>) -> bool {
         config.is_replica()
     }
@@ -115,7 +115,7 @@ impl<H: Hosting> Algorithm for Replicated<H> {
 
     fn unresolved(&self) -> Option<Unresolved> {
         let own = self.own.protocol.unresolved()?;
-        // Such as a coordinator, whose decisions wait for other nodes.
+        // The hosted node may be a coordinator whose decisions await acknowledgements.
         let hosted = self.replica().and_then(|host| host.hosted_node());
         let hosted = hosted.and_then(Algorithm::unresolved);
         Some(hosted.map_or(own, |hosted| own.and(hosted)))

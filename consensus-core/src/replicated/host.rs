@@ -1,7 +1,7 @@
 //! One replica of a group, and the hosted node while this replica leads.
 //!
-//! It is a protocol within that of its machine, which adds what else runs there: a node of its own
-//! ([`Replicated`](super::Replicated)), or replicas of other groups ([`sharded`](crate::sharded)).
+//! [`Host`] is a protocol nested in its machine's protocol, which also runs the machine's own node
+//! ([`Replicated`](super::Replicated)) or replicas of other groups ([`sharded`](crate::sharded)).
 
 use super::{
     Message, Record, Timer,
@@ -20,7 +20,7 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
-/// Any algorithm that agrees on a log.
+/// Any algorithm that implements the replicated log contract.
 pub trait LogAlgorithm:
     Algorithm<Request = replicated_log::Request, Event = replicated_log::Event>
 {
@@ -31,7 +31,7 @@ impl<A> LogAlgorithm for A where
 {
 }
 
-/// What a replica of the group `G` needs to know, and the hosted node of `P` with it.
+/// The configuration of a replica of the group `G` and of its hosted node of `P`.
 pub(crate) struct HostConfig<G: Protocol, P: Protocol> {
     pub(crate) node: NodeId,
     pub(crate) group: G::Config,
@@ -58,33 +58,33 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) config: HostConfig<G, P>,
     pub(super) boot: Boot,
     pub(super) group: Inner<G>,
-    /// Holds the group's events until the records that they depend on are on disk.
+    /// Holds the group's events until the records that they depend on are durable.
     gate: Gate,
-    /// The hosted node's disk, as this replica knows it.
+    /// This replica's copy of the hosted node's records.
     pub(super) log: Log<P::Record>,
-    /// The last entry of the group's log that `log` has seen.
+    /// The last entry of the group's log that was applied to `log`.
     pub(super) applied: Index,
     pub(super) applied_epoch: Epoch,
     /// Bytes of commands since the hosted node was last asked to reclaim.
     pub(super) fresh: usize,
-    /// Bytes that it wrote anew then.
+    /// Bytes that the hosted node rewrote at that time.
     pub(super) rewritten: usize,
     /// Bytes of commands since this replica's newest snapshot.
     pub(super) uncompacted: usize,
-    /// The disk has asked for everything before this record to be released.
+    /// The LSN of the disk's last reclaim request.
     reclaimed: Lsn,
     pub(super) role: Role<P>,
     /// The group's leader, as far as this replica knows.
     pub(crate) leader: Option<NodeId>,
-    /// This replica has asked its group for another leader, and does not know the result.
+    /// This replica has requested a leadership transfer, which is still pending.
     pub(crate) hands_over: bool,
-    /// The machine that it has asked for, until the group has refused that one.
+    /// The requested transfer target, until the group rejects it.
     pub(super) successor: Option<NodeId>,
     pub(super) epoch: Epoch,
     /// The newest run in the log, and the machine that hosts it.
     pub(crate) host: (Boot, Option<NodeId>),
     pub(super) token: u64,
-    /// Tokens after this one belong to the present run, or to the attempt to begin one.
+    /// Tokens after this one belong to the current run, or to the attempt to start one.
     pub(super) since: u64,
     pub(super) attempt: u64,
     /// Events of the group that are not handled yet. Empty between batches.
@@ -93,11 +93,12 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) recent: Vec<replicated_log::Event>,
     /// Requests to the group in this batch. Empty between batches.
     pub(super) asks: Vec<replicated_log::Request>,
-    /// The membership and its entry, as the group last reported them.
+    /// The membership and its index, as the group last reported them.
     pub(super) members: Option<(Index, Membership)>,
-    /// The snapshot that the group's log builds on, the newest one, and those that are yet to be restored.
+    /// The snapshot that the group's log depends on, the newest one, and those still to be
+    /// restored.
     pub(super) snapshots: Vec<Snapshot>,
-    /// Snapshots that are not wholly written. The first one is being written.
+    /// Snapshots that are not completely written. The first is in progress.
     pub(super) unwritten: VecDeque<Unwritten>,
     /// Snapshots being sent, by receiver.
     pub(super) sent: SortedMap<NodeId, Sending>,
@@ -108,7 +109,7 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(crate) sends_appended_membership: bool,
 }
 
-/// Collects the group's events. Its messages were passed on before.
+/// Collects the group's events. Its messages have already been forwarded.
 struct Heard<'a>(&'a mut VecDeque<replicated_log::Event>);
 
 impl<M> Outlet<M, replicated_log::Event> for Heard<'_> {
@@ -162,15 +163,18 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
                 self.gate.open(lsn, &mut self.group.effects, &mut heard);
                 self.group(now, Input::Durable(lsn), effects);
             }
-            // Names a machine: the hosted node may know its peers by other numbers.
+            // The ID is a machine's. The hosted node may use other IDs for its peers, so it is not
+            // told.
             Input::Unreachable(node) => self.group(now, Input::Unreachable(node), effects),
             Input::Reclaim(before) => {
                 self.reclaim_snapshots(before, effects);
                 self.group(now, Input::Reclaim(before), effects);
-                // Asked once more, in vain: entries leave the group's log with a snapshot alone, and a quiet group
-                // would not come to its next one while others make the machine's log long.
+                // A repeated request means that nothing was released. Only a snapshot releases the
+                // group's entries, and a quiet group would not take one by itself while other
+                // groups grow the machine's log.
                 let is_again = core::mem::replace(&mut self.reclaimed, before) == before;
-                // A replica that is sent a snapshot needs the entries after it: a newer one would free none.
+                // Skip it during a transfer: the receiver needs the following entries, so a newer
+                // snapshot would free none.
                 if is_again && self.group.released < before && self.sent.is_empty() {
                     self.compact(effects);
                 }
@@ -207,7 +211,7 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
     }
 
     fn may_rest(&mut self, after: u8) {
-        // The hosted node has no timers while it has nothing to do, and does not know machines.
+        // Only the group quiesces. An idle hosted node has no timers, and does not track machines.
         self.group.protocol.may_rest(after);
     }
 
@@ -220,7 +224,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         timer: Timer::Group,
     };
 
-    /// As [`Protocol::recover`]. `last`: the last record on the machine's disk, of whatever protocol.
+    /// Like [`Protocol::recover`]. `last` is the last LSN on the machine's disk, of any protocol.
     pub(crate) fn recover_until(
         config: HostConfig<G, P>,
         boot: Boot,
@@ -283,7 +287,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         });
     }
 
-    /// Passes an input to the hosted node. Lost where it does not run.
+    /// Passes an input to the hosted node, or drops it if the node does not run here.
     pub(crate) fn hosted(&mut self, now: Time, input: Input<P>) {
         if let Role::Hosting(hosted) = &mut self.role {
             hosted.handle(now, input);
@@ -298,7 +302,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// The hosted node, where it runs here.
+    /// The hosted node, if it runs here.
     pub(crate) fn hosted_node(&self) -> Option<&P> {
         match &self.role {
             Role::Hosting(hosted) => Some(&hosted.protocol),
@@ -316,14 +320,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.group.protocol.set_own_disk(disk);
     }
 
-    /// The group's membership, its entry, and whether that is committed and alone in force.
+    /// The group's membership, its index, and whether it is committed and not joint.
     pub(crate) fn members(&self) -> Option<(&Membership, Index, bool)> {
         let (index, members) = self.members.as_ref()?;
         let is_settled = *index <= self.applied && members.outgoing.is_empty();
         Some((members, *index, is_settled))
     }
 
-    /// How many records of the hosted node are kept here.
+    /// The number of records of the hosted node that are kept here.
     pub(crate) fn records(&self) -> usize {
         self.log.records.len()
     }

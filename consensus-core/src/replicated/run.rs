@@ -185,7 +185,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     fn apply(&mut self, now: Time, run: &Run, effects: &mut Effects<Self>) {
         assert!(
             run.first() == self.applied.next(),
-            "law 1: {run:?} is told after {}",
+            "state machine safety: {run:?} is delivered after {}",
             self.applied
         );
         if run.kind() == EntryKind::Command {

@@ -1,11 +1,13 @@
-//! Compaction of the group's log: a replica's picture of the hosted node's disk is its snapshot.
+//! Compaction of the group's log. A snapshot is the replica's copy of the hosted node's records.
 //!
-//! A snapshot's [records](super::pieces) stand before the group's own record that depends on it, so no prefix of the
-//! machine's log has the second without the first. A replica that is far behind gets the snapshot in parts, and requests
-//! each when the one before has arrived: a transport's limit for one message bounds the parts, and not the whole.
+//! A snapshot's [records](super::pieces) precede the group's record that depends on it, so no
+//! prefix of the machine's log has the latter without the former. A lagging replica receives the
+//! snapshot in parts, and requests each part after the previous one has arrived. The transport's
+//! message size limit thus bounds only the parts.
 //!
-//! A part without bytes asks how much the replica has. It begins a transfer, and is repeated when no request comes: on a slow
-//! link, a part that was sent again for that would only make the next one later. Replicas of every release answer it.
+//! An empty part is an *inquiry*: it asks how many bytes the replica has. It starts a transfer, and
+//! is repeated when no request arrives, because resending data on a slow link would only delay the
+//! next part. Replicas of every release respond to it.
 
 use super::{
     Message, Timer,
@@ -24,12 +26,13 @@ use core::{
     time::Duration,
 };
 
-/// How long a part and the request for the next one should take. After that the leader asks how far the replica is, and sends
-/// shorter parts.
+/// The expected round trip of one part. After this, the leader sends an inquiry and shortens the
+/// parts.
 const EXPECTED: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(2);
-/// Inquiries without an answer that end a transfer. Parts that have arrived are kept.
+/// Number of unanswered inquiries that abort a transfer. The receiver keeps the parts that have
+/// arrived.
 const INQUIRIES_MAX: u8 = 5;
-/// Bytes of the first part. Each later one has twice as many until one takes too long, and half of that then.
+/// Size of the first part. The size doubles with each timely part, and halves after a late one.
 const FIRST: usize = 64 << 10;
 const LEAST: usize = 4 << 10;
 
@@ -42,11 +45,11 @@ pub(super) struct Snapshot {
     pub(super) at: Lsn,
 }
 
-/// A snapshot on its way to another replica.
+/// An outgoing snapshot transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sending {
     id: SnapshotId,
-    /// Where the newest part begins; none before the first.
+    /// The offset of the last part sent; `None` before the first.
     newest: Option<u64>,
     /// Bytes of the next part.
     part: usize,
@@ -54,7 +57,7 @@ pub(super) struct Sending {
     inquiries: u8,
 }
 
-/// The beginning of a snapshot that is still arriving. Lost in a crash.
+/// A partly received snapshot. Lost in a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Incoming {
     manifest: Box<Manifest>,
@@ -71,7 +74,8 @@ impl Incoming {
         self.state.len() as u64
     }
 
-    /// Appends the next part. False when it does not follow, or would exceed the snapshot's size.
+    /// Appends the next part. Returns false if it is not contiguous, or would exceed the snapshot's
+    /// size.
     fn take(&mut self, at: u64, part: &[u8]) -> bool {
         let fits = at == self.has() && at + part.len() as u64 <= self.manifest.size;
         if fits {
@@ -82,13 +86,13 @@ impl Incoming {
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
-    /// The last entry that the newest snapshot covers: the group's log needs nothing up to there.
+    /// The last entry that the newest snapshot covers.
     pub(super) fn compacted(&self) -> Index {
         let newest = self.snapshots.iter().map(|kept| kept.manifest.index);
         newest.max().unwrap_or(Index::ZERO)
     }
 
-    /// Takes a snapshot of everything applied, if there is anything new in it.
+    /// Takes a snapshot of all applied entries, unless the newest snapshot covers them.
     pub(super) fn compact(&mut self, effects: &mut Effects<Self>) {
         let Some((_, members)) = self.members.clone() else {
             return;
@@ -99,8 +103,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.uncompacted = 0;
         let state = self.log.encode();
         let (node, boot) = (u128::from(self.config.node.0), u128::from(self.boot.0));
-        // `members` may stand in an entry after the snapshot. The group's protocol replaces it by the
-        // membership at the snapshot's index, and only that manifest is sent: see `send_snapshot`.
+        // `members` may come from an entry after the snapshot. The group's protocol replaces it
+        // with the membership at the snapshot's index, and only that manifest is sent: see
+        // `send_snapshot`.
         let manifest = Box::new(Manifest {
             id: SnapshotId(node << 112 | boot << 64 | u128::from(self.applied.0)),
             index: self.applied,
@@ -128,12 +133,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let Some(kept) = snapshots.find(|kept| kept.manifest.id == id) else {
             return self.asks.push(Request::SnapshotFailed { peer, id });
         };
-        // The receiver takes the membership in the manifest for committed. Only the protocol knows
-        // the membership at the snapshot's last index [Ongaro14 §5.1].
+        // The receiver treats the manifest's membership as committed. Only the protocol knows the
+        // membership at the snapshot's last index [Ongaro14 §5.1].
         if !self.sends_appended_membership {
             *kept.manifest = manifest.clone();
         }
-        // The group offers it again when it has not moved for long. What is under way is not sent twice for that.
+        // The group requests a stalled transfer again. Do not restart one that is in progress.
         if self.is_sending(to, id) {
             return;
         }
@@ -173,7 +178,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// A replica has everything before byte `at`, and requests what follows.
+    /// Handles a replica's request for the bytes from offset `at`.
     pub(super) fn on_snapshot_wanted(
         &mut self,
         to: NodeId,
@@ -187,7 +192,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             return;
         };
         if sending.inquiries == 0 {
-            // An inquiry was answered after the part that it was sent for. The next part is under way already.
+            // A late response to an inquiry. The next part is already in flight.
             if sending.newest >= Some(at) {
                 return;
             }
@@ -196,7 +201,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         (sending.newest, sending.inquiries) = (Some(at), 0);
         let part = sending.part;
         if at > 0 {
-            // Otherwise the group would give the transfer up.
+            // Without progress reports, the group would abandon the transfer.
             let (peer, bytes) = (to, at);
             self.asks
                 .push(Request::SnapshotProgress { peer, id, bytes });
@@ -213,14 +218,15 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// No request for the next part has come in time.
+    /// Handles a timeout while waiting for the request for the next part.
     pub(super) fn on_snapshot_late(&mut self, peer: NodeId, effects: &mut Effects<Self>) {
         let least = LEAST.min(self.config.snapshot_part);
         let Some(sending) = self.sent.get_mut(&peer) else {
             return;
         };
         let id = sending.id;
-        // The next leader may be sending another snapshot, in whose place this one would come.
+        // Only a leader retries. Otherwise this snapshot could displace one that the next leader is
+        // sending.
         if self.leader == Some(self.config.node) && sending.inquiries < INQUIRIES_MAX {
             if sending.inquiries == 0 {
                 sending.part = (sending.part / 2).max(least);
@@ -228,7 +234,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             return self.send_part(peer, id, 0..0, effects);
         }
         self.sent.remove(&peer);
-        // If it has arrived after all, this false report does no harm.
+        // If the snapshot has arrived after all, this report is harmless.
         self.asks.push(Request::SnapshotFailed { peer, id });
     }
 
@@ -265,18 +271,18 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let then = Then::Received(from);
             self.keep(Unwritten::new(manifest, state.into(), then), effects);
         } else if took || at == 0 {
-            // A part that arrives twice is answered once, as otherwise all later parts would arrive twice
-            // too. A transfer that begins anew continues after the bytes that have arrived already.
+            // Respond to a duplicate part only once, or all later parts would be duplicated too. A
+            // restarted transfer resumes after the bytes that have already arrived.
             effects.send(from, Message::SnapshotWanted { id, at: has });
         }
     }
 
-    /// Replaces this replica's picture of the hosted node's disk by a snapshot.
+    /// Replaces this replica's copy of the hosted node's records with a snapshot.
     pub(super) fn restore(&mut self, manifest: &Manifest, effects: &mut Effects<Self>) {
         let kept = self.kept(manifest.id).map(|kept| kept.state.clone());
         let Some(Ok(log)) = kept.map(Log::decode) else {
             panic!(
-                "the log rests on snapshot {:?}, whose record comes before",
+                "the log depends on snapshot {:?}, whose record must precede it",
                 manifest.id
             );
         };
@@ -289,9 +295,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.lose(effects);
     }
 
-    /// Keeps the snapshot that the group's log builds on, the newest one, as the log may build on it next, those
-    /// that are being sent, and all that are yet to be restored: a newer one may arrive while those are being
-    /// written. Returns the first record on the machine's disk that they need.
+    /// Drops unneeded snapshots, and returns the first LSN that the others occupy. Keeps the one
+    /// that the group's log depends on, the newest, those being sent, and all that are still to be
+    /// restored: a newer one may arrive while those are being written.
     pub(super) fn forget_snapshots(&mut self) -> Option<Lsn> {
         let rests_on = self.group.protocol.snapshot();
         let newest = self.compacted();
@@ -304,7 +310,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.snapshots.iter().map(|kept| kept.at).min()
     }
 
-    /// Writes snapshots anew that stand before `before`.
+    /// Rewrites the snapshots whose records precede `before`.
     pub(super) fn reclaim_snapshots(&mut self, before: Lsn, effects: &mut Effects<Self>) {
         let old = self.snapshots.iter().filter(|kept| kept.at < before);
         let old = old.filter(|kept| !self.is_writing(kept.manifest.id));

@@ -1,10 +1,10 @@
-//! Runs a service and its pending calls, either on the pump's task or [on a separate task](apart).
+//! Runs a service and its pending calls, either on the pump's task or [on its own task](service_task).
 
-mod apart;
 mod pool;
+mod service_task;
 
-pub(super) use apart::{ServiceChannel, run, run_aside};
 pub(super) use pool::Pool;
+pub(super) use service_task::{ServiceChannel, run, run_aside};
 
 use super::{
     clock::Clock,
@@ -176,7 +176,7 @@ impl<A: Algorithm> ServiceRunner<A> {
                     id: manifest.id,
                 },
                 (SnapshotOrder::Open { .. }, None) => {
-                    let reason = "nobody keeps this node's snapshots".into();
+                    let reason = "this node has no snapshot store".into();
                     self.broken = Some(Broken::Now(NodeError::Restore { reason }));
                     return;
                 }
@@ -230,7 +230,7 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     #[inline]
     fn call(&mut self, now: Time, submitted: Submitted) {
-        if self.calls.reports().is_full() && !self.needs_no_room(&submitted) {
+        if self.calls.reports().is_full() && !self.needs_no_disk_space(&submitted) {
             return self.refuse(submitted.call.id, Refusal::DiskFull);
         }
         // Operator requests are exempt from the limit: one may be needed to end an overload, and a
@@ -255,7 +255,7 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Whether a call can be served while the disk is full.
     #[cold]
-    fn needs_no_room(&self, submitted: &Submitted) -> bool {
+    fn needs_no_disk_space(&self, submitted: &Submitted) -> bool {
         match submitted.manage.as_deref() {
             // The new leader may have disk space.
             Some(Manage::Transfer(_)) => true,
@@ -331,7 +331,7 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// The earlier of the service's next wake-up and the end of the wait for more calls to batch.
     pub(super) fn next_wake(&self) -> Option<Time> {
-        let gathered = self.calls.gathers_until();
+        let gathered = self.calls.commit_delay_end();
         let gathered = gathered.map(|until| self.clock.time(until));
         [self.service.next_wake(), gathered]
             .into_iter()
@@ -399,7 +399,7 @@ fn caught(work: impl FnOnce()) -> Result<(), String> {
 fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("it does not say why").into()
+    text.unwrap_or("no panic message").into()
 }
 
 /// If `apply` panicked because tokio does not allow blocking on its threads, appends the remedy to

@@ -1,9 +1,10 @@
-//! How many groups of a node are awake: they elect a leader, or exchange heartbeats.
+//! Counts the awake groups of a node: those that are electing a leader or exchanging heartbeats.
 //!
-//! They share the processors and the links. With thousands, as after a start or while a node is down, a message waits behind
-//! those of all others for longer than an election may take. Every group tries again, none comes to rest, and the queue only
-//! grows. So heartbeats and time-outs are [stretched](super::stretch) in proportion: a node has about as many of them in a
-//! second however many groups are awake.
+//! Awake groups share the CPUs and the links. When thousands are awake, as after a start or while a
+//! node is down, a message can queue for longer than an election timeout. Every group then retries,
+//! none quiesces, and the queue keeps growing. Heartbeat intervals and timeouts are therefore
+//! [scaled](super::timeout_scaler) with the count, keeping a node's total heartbeat rate roughly
+//! constant.
 
 use crate::Time;
 use alloc::sync::Arc;
@@ -12,10 +13,11 @@ use core::{
     time::Duration,
 };
 
-/// What one group adds to the round trips of all. Raft's default time-outs have room for 250 groups.
-const EACH: Duration = Duration::from_micros(200);
-/// As far as time-outs follow any round trip.
-const QUEUE_MAX: Duration = super::stretch::FOLLOWED_MAX;
+/// The delay that one awake group adds to every round trip. Raft's default timeouts allow for 250
+/// groups.
+const DELAY_PER_GROUP: Duration = Duration::from_micros(200);
+/// The longest round trip to which timeouts adapt.
+const QUEUE_MAX: Duration = super::timeout_scaler::ROUND_TRIP_MAX;
 
 /// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`start_among`](super::start_among). Cheap to
 /// clone.
@@ -23,17 +25,17 @@ const QUEUE_MAX: Duration = super::stretch::FOLLOWED_MAX;
 pub struct AwakeGroups(Arc<AtomicUsize>);
 
 impl AwakeGroups {
-    /// How much longer a round trip is taken to be while so many groups are awake.
+    /// The queueing delay that is added to each round trip while `groups` groups are awake.
     #[must_use]
     pub fn queue_of(groups: usize) -> Duration {
         let groups = u32::try_from(groups).unwrap_or(u32::MAX);
-        (EACH * groups).min(QUEUE_MAX)
+        (DELAY_PER_GROUP * groups).min(QUEUE_MAX)
     }
 
-    /// The part of a group that starts.
-    pub(super) fn enter(&self) -> Among {
+    /// Registers a starting group, as awake.
+    pub(super) fn enter(&self) -> AwakeRegistration {
         self.0.fetch_add(1, Relaxed);
-        Among {
+        AwakeRegistration {
             all: self.clone(),
             is_awake: true,
             last: (Time::ZERO, Duration::ZERO),
@@ -41,16 +43,16 @@ impl AwakeGroups {
     }
 }
 
-/// One group's part in [`AwakeGroups`], until it is dropped.
+/// One group's registration in [`AwakeGroups`]. Dropping it unregisters the group.
 #[derive(Debug)]
-pub(super) struct Among {
+pub(super) struct AwakeRegistration {
     all: AwakeGroups,
     is_awake: bool,
-    /// When the group last asked for the queue, and the answer.
+    /// The time and result of the last call to `queue`.
     last: (Time, Duration),
 }
 
-impl Among {
+impl AwakeRegistration {
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
         match (core::mem::replace(&mut self.is_awake, is_awake), is_awake) {
@@ -60,8 +62,9 @@ impl Among {
         };
     }
 
-    /// How long a message may wait behind those of other groups. It shrinks slowly: when thousands come to rest at once, a
-    /// heartbeat that was put off before must still come in time.
+    /// Estimates how long a message queues behind those of other groups. The estimate decays
+    /// slowly: when thousands of groups quiesce together, a heartbeat scheduled with the old
+    /// interval must still arrive in time.
     pub(super) fn queue(&mut self, now: Time) -> Duration {
         let others = self.all.0.load(Relaxed) - usize::from(self.is_awake);
         let (asked, before) = self.last;
@@ -71,7 +74,7 @@ impl Among {
     }
 }
 
-impl Drop for Among {
+impl Drop for AwakeRegistration {
     fn drop(&mut self) {
         self.set_awake(false);
     }
@@ -87,16 +90,23 @@ mod tests {
         let (mut one, mut other) = (all.enter(), all.enter());
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
         other.set_awake(true);
-        assert_eq!((one.queue(at(0)), other.queue(at(0))), (EACH, EACH));
+        assert_eq!(
+            (one.queue(at(0)), other.queue(at(0))),
+            (DELAY_PER_GROUP, DELAY_PER_GROUP)
+        );
         other.set_awake(false);
         other.set_awake(false);
-        assert_eq!(one.queue(at(0) + 2 * EACH), EACH / 2, "not at once");
+        assert_eq!(
+            one.queue(at(0) + 2 * DELAY_PER_GROUP),
+            DELAY_PER_GROUP / 2,
+            "not at once"
+        );
         assert_eq!(
             (one.queue(at(1)), other.queue(at(1))),
-            (Duration::ZERO, EACH)
+            (Duration::ZERO, DELAY_PER_GROUP)
         );
         other.set_awake(true);
-        assert_eq!(one.queue(at(2)), EACH);
+        assert_eq!(one.queue(at(2)), DELAY_PER_GROUP);
         drop(other);
         assert_eq!(one.queue(at(3)), Duration::ZERO);
     }

@@ -140,9 +140,9 @@ const fn suspended(_: Reading) -> Duration {
 
 /// The random number generator for timer delays.
 #[derive(Debug)]
-pub(super) struct Dice(Pcg64Mcg);
+pub(super) struct TimerRng(Pcg64Mcg);
 
-impl Dice {
+impl TimerRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(Pcg64Mcg::seed_from_u64(seed))
     }

@@ -1,5 +1,5 @@
-//! Emulated network delays between nodes in one process: messages arrive as late as they would from far away.
-//! Tests that pause tokio's clock run a day of this in a moment.
+//! Emulated network latency between nodes in one process. With tokio's clock paused, a test can
+//! simulate a day in moments.
 
 use super::{Inbox, NodeError, NodeParts, Options, Runnable, Running, Transport, parts, start};
 use crate::{NodeId, Wire, sorted::SortedMap};
@@ -11,16 +11,16 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Messages on their way between two nodes; beyond that the newest are lost.
-const UNDER_WAY: usize = 65_536;
+/// Maximum number of messages in flight from one node to another. Further messages are dropped.
+const IN_FLIGHT_MAX: usize = 65_536;
 
-/// How far the nodes of [`distant_cluster`] are from each other. May change while they run. Clones are
-/// the same distances.
+/// The latencies between the nodes of [`distant_cluster`]. They may change while the nodes run.
+/// Clones share the same table.
 #[derive(Clone, Debug)]
-pub struct Distances(Arc<Mutex<Ways>>);
+pub struct Distances(Arc<Mutex<Latencies>>);
 
 #[derive(Debug)]
-struct Ways {
+struct Latencies {
     all: Duration,
     each: SortedMap<(NodeId, NodeId), Option<Duration>>,
 }
@@ -30,11 +30,10 @@ impl Distances {
     #[must_use]
     pub fn new(one_way: Duration) -> Self {
         let each = SortedMap::new();
-        Self(Arc::new(Mutex::new(Ways { all: one_way, each })))
+        Self(Arc::new(Mutex::new(Latencies { all: one_way, each })))
     }
 
-    /// From now on a message between `a` and `b`, in either direction, takes `one_way`; without it none
-    /// arrives.
+    /// Sets the latency between `a` and `b` in both directions. `None` cuts the link.
     pub fn set(&self, a: NodeId, b: NodeId, one_way: Option<Duration>) {
         let mut ways = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ways.each.insert((a.min(b), a.max(b)), one_way);
@@ -58,10 +57,10 @@ impl<M: Wire + Send + 'static> DistantPeers<M> {
     fn new(node: NodeId, distances: &Distances, inboxes: &[(NodeId, Inbox<M>)]) -> Self {
         let others = inboxes.iter().filter(|(peer, _)| *peer != node);
         let peers = others.map(|(peer, inbox)| {
-            let (sender, mut under_way) = mpsc::channel(UNDER_WAY);
+            let (sender, mut in_flight) = mpsc::channel(IN_FLIGHT_MAX);
             let inbox = inbox.clone();
             tokio::spawn(async move {
-                while let Some((due, message)) = under_way.recv().await {
+                while let Some((due, message)) = in_flight.recv().await {
                     sleep_until(due).await;
                     if inbox.receive(node, message, 0).await.is_err() {
                         return;
@@ -82,7 +81,7 @@ impl<M: Wire + Send + 'static> Transport<M> for DistantPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
         let peer = self.peers.iter().find(|(peer, _)| *peer == to);
         if let (Some((_, peer)), Some(way)) = (peer, self.distances.between(self.node, to)) {
-            // Lost where too many are under way, as on a real link.
+            // Drop the message if too many are in flight, as a real link would.
             let _ = peer.try_send((Instant::now() + way, message));
         }
     }
@@ -99,13 +98,13 @@ impl<M: Wire + Send + 'static> Transport<M> for DistantPeers<M> {
     }
 }
 
-/// As [`cluster`](super::cluster), with distances between the nodes.
+/// Like [`cluster`](super::cluster), with latency between the nodes.
 ///
 /// # Errors
-/// When the protocol's options do not fit that many nodes.
+/// If the protocol's options are invalid for that many nodes.
 ///
 /// # Panics
-/// Outside a tokio runtime, and when `nodes` is not a possible number of members.
+/// Outside a tokio runtime, or if `nodes` is not a valid number of members.
 pub fn distant_cluster<A: Runnable>(
     nodes: u16,
     protocol: &A::Options,

@@ -7,12 +7,11 @@ use std::sync::{
 };
 use tokio::sync::Notify;
 
-/// Wakes one sleeping task: an event count for a single consumer. Notifying it while the task is awake
-/// costs a load.
+/// An event count that wakes a single consumer task. Notifying an awake task costs one atomic load.
 ///
-/// The consumer calls [`prepare_wait`](Self::prepare_wait), looks at all its sources once more, and only
-/// then awaits [`wait`](Self::wait); a producer fills its source and then notifies. Whichever of them comes
-/// second in the one order of these steps sees what the other did, so no wake-up is lost.
+/// The consumer calls [`prepare_wait`](Self::prepare_wait), checks all its sources again, and only
+/// then awaits [`wait`](Self::wait). A producer fills its source and then notifies. These steps are
+/// sequentially consistent, so the later side sees the other's write, and no wakeup is lost.
 #[derive(Debug, Default)]
 pub(super) struct EventCount {
     waiting: AtomicBool,
@@ -28,7 +27,7 @@ impl EventCount {
         }
     }
 
-    /// From here on a notification counts. Look at the sources after this and before sleeping.
+    /// Enables notifications. Check the sources after this call and before sleeping.
     pub(super) fn prepare_wait(&self) {
         self.waiting.store(true, SeqCst);
     }
@@ -38,12 +37,12 @@ impl EventCount {
         !self.waiting.load(SeqCst)
     }
 
-    /// The task has found work and does not sleep.
+    /// Disables notifications, because the task has found work.
     pub(super) fn cancel_wait(&self) {
         self.waiting.store(false, SeqCst);
     }
 
-    /// Sleeps until a producer notifies. May return without a reason.
+    /// Sleeps until a producer notifies. May wake spuriously.
     pub(super) async fn wait(&self) {
         self.notify.notified().await;
     }
@@ -59,8 +58,8 @@ impl Wake for EventCount {
     }
 }
 
-/// Locks. A panic of another holder stops its node by other means; what is guarded here are queues,
-/// which are whole between any two statements.
+/// Locks `mutex`, ignoring poisoning. A panic stops its node by other means, and the guarded queues
+/// are consistent between any two statements.
 #[inline]
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

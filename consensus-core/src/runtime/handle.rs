@@ -1,4 +1,5 @@
-//! The handle through which clients call a node: a bounded queue before the service, and the answers.
+//! The handle through which clients call a node: a bounded queue in front of the service, and the
+//! responses.
 
 use super::{
     event_count::{EventCount, lock},
@@ -27,12 +28,12 @@ use tokio::{sync::Notify, time::Instant};
 
 /// One call in this many is timed.
 const SAMPLE: u64 = 8;
-/// So many calls wait for no others: a batch is large enough.
-const GATHERED: usize = 64;
-/// Answers handed over under one lock, for which callers wait meanwhile.
-const ANSWERS: usize = 256;
+/// Number of queued calls that ends the commit delay, because the batch is large enough.
+const BATCH_CALLS: usize = 64;
+/// Maximum number of responses delivered per lock acquisition, which blocks callers.
+const RESPONSES_PER_LOCK: usize = 256;
 
-/// A node, from its clients' side. Cheap to clone.
+/// The client interface of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Handle(Arc<Calls>);
 
@@ -45,9 +46,9 @@ pub(super) struct Calls {
     counters: Arc<Counters>,
     count_limit: usize,
     bytes_limit: usize,
-    /// Calls that the service works on at most; an operator may change that.
+    /// Maximum number of calls open at the service. Adjustable at run time.
     open_limit: AtomicUsize,
-    /// How long a call waits for others, in microseconds; an operator may change that.
+    /// The commit delay in microseconds: how long a call waits for others. Adjustable at run time.
     delay: AtomicU64,
 }
 
@@ -55,16 +56,16 @@ pub(super) struct Calls {
 struct Queue {
     calls: VecDeque<Submitted>,
     pending: PendingCalls,
-    /// Of the calls' bodies.
+    /// Total size of the queued calls' bodies.
     bytes: usize,
     abandoned: Vec<CallId>,
     submitted: u64,
-    /// Until when the calls wait for others.
-    gathers: Option<Instant>,
-    /// Who made the last call.
+    /// The end of the current commit delay.
+    delayed_until: Option<Instant>,
+    /// The client of the last call.
     last: Option<ClientId>,
-    somebody_waits: bool,
-    /// A call was refused since the service last took what was queued.
+    has_blocked_callers: bool,
+    /// A call was rejected since the service last drained the queue.
     has_refused: bool,
     stopped: bool,
 }
@@ -103,42 +104,45 @@ impl Handle {
         &self.0
     }
 
-    /// Waits until the queue takes another call: after [`Refusal::Busy`], before the next try. Another
-    /// caller may be faster; then the next try is refused again. At once when the node has stopped.
+    /// Waits until the queue has room, for a retry after [`Refusal::Busy`]. The retry may still be
+    /// rejected if another caller is faster. Returns immediately if the node has stopped.
     pub async fn room(&self) {
         loop {
-            // Made before the queue is checked, so that room made in between wakes it.
+            // Register before checking the queue, so that no wakeup is lost.
             let room = self.0.room.notified();
             {
                 let mut queue = lock(&self.0.queue);
-                // A call that was too long for what was left is refused again until the queue is emptied: a caller that was
-                // sent on at once would repeat it, and never let the node take its turn.
+                // A call that exceeded the remaining bytes is rejected until the queue is drained.
+                // Returning immediately would make its caller spin and starve the node.
                 let is_full = queue.has_refused
                     || queue.calls.len() >= self.0.count_limit
                     || (queue.bytes >= self.0.bytes_limit && !queue.calls.is_empty());
                 if queue.stopped || !is_full {
                     return;
                 }
-                queue.somebody_waits = true;
+                queue.has_blocked_callers = true;
             }
             room.await;
         }
     }
 
-    /// Asks the service. Queued or refused before this returns; the future gives the answer.
-    /// Dropping the future abandons the call, whose outcome is then unknown.
+    /// Submits a call to the service. The call is queued or rejected before this returns, and the
+    /// future yields the response. Dropping the future abandons the call, whose outcome is then
+    /// unknown.
     ///
-    /// Answered without being carried out: [`Refusal::Busy`] when the queue is full,
-    /// [`Refusal::DiskFull`] if the disk is when the call's turn comes, unless the call
-    /// [only reads](crate::service::Service::only_reads),
-    /// [`Refusal::ShuttingDown`] when the node stops.
+    /// The call is rejected without being executed with:
+    ///
+    /// - [`Refusal::Busy`] if the queue is full;
+    /// - [`Refusal::DiskFull`] if the disk is full when the call is dequeued, unless it
+    ///   [only reads](crate::service::Service::only_reads);
+    /// - [`Refusal::ShuttingDown`] if the node is stopping.
     pub fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Reply {
         self.submit(client, sequence, body, None)
     }
 
-    /// Asks the service as an operator; see [`Service::manage`](crate::service::Service::manage).
-    /// Queued as [`call`](Self::call) is, also where calls are refused because there are too many. A full disk refuses no
-    /// transfer of leadership.
+    /// Submits an operator's request; see [`Service::manage`](crate::service::Service::manage). It
+    /// is queued like a [`call`](Self::call), but even if the queue is full. A leadership transfer
+    /// is accepted even on a full disk.
     pub fn manage(&self, what: Manage) -> Reply {
         self.submit(ClientId(0), Sequence(0), Bytes::new(), Some(Box::new(what)))
     }
@@ -154,7 +158,7 @@ impl Handle {
         if queue.stopped {
             return Reply(Stage::Refused(Refusal::ShuttingDown));
         }
-        // A body larger than the whole bound still passes through an empty queue.
+        // An empty queue accepts a body that exceeds the byte limit.
         let bytes = queue.bytes + body.len();
         let is_full = queue.calls.len() >= self.0.count_limit
             || (bytes > self.0.bytes_limit && !queue.calls.is_empty());
@@ -174,8 +178,9 @@ impl Handle {
             body,
         };
         let is_first = queue.calls.is_empty();
-        // An operator's request goes before most of the calls that are queued: it may be what ends an overload.
-        let place = manage.as_ref().map(|_| queue.calls.len().min(GATHERED));
+        // An operator's request overtakes most queued calls, because it may be the remedy for an
+        // overload.
+        let place = manage.as_ref().map(|_| queue.calls.len().min(BATCH_CALLS));
         let submitted = Submitted {
             call,
             manage,
@@ -185,7 +190,7 @@ impl Handle {
             Some(place) => queue.calls.insert(place, submitted),
             None => queue.calls.push_back(submitted),
         }
-        let waits = self.0.gathers(&mut queue, client);
+        let waits = self.0.waits_for_batch(&mut queue, client);
         drop(queue);
         if is_first || !waits {
             self.0.wakeups.notify();
@@ -211,50 +216,55 @@ impl Calls {
     pub(super) fn set_delay(&self, delay: Duration) {
         let delay = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         self.delay.store(delay, Relaxed);
-        // What waits under the former delay goes on now: from here on nobody looks when that is over.
-        lock(&self.queue).gathers = None;
+        // Release the calls held by the old delay, whose deadline may no longer be checked.
+        lock(&self.queue).delayed_until = None;
         self.wakeups.notify();
     }
 
-    /// `client` has made a call. Whether what is queued waits for more [PostgreSQL's `commit_delay`]. A client alone
-    /// never waits: nobody would join it.
-    fn gathers(&self, queue: &mut Queue, client: ClientId) -> bool {
+    /// Notes a call by `client`, and returns whether the queued calls wait for more
+    /// [PostgreSQL's `commit_delay`]. A lone client never waits, because no other call would join
+    /// the batch.
+    fn waits_for_batch(&self, queue: &mut Queue, client: ClientId) -> bool {
         let last = queue.last.replace(client);
         let is_alone = last.is_none_or(|last| last == client);
         let delay = self.delay.load(Relaxed);
-        if delay == 0 || queue.calls.len() >= GATHERED {
-            queue.gathers = None;
+        if delay == 0 || queue.calls.len() >= BATCH_CALLS {
+            queue.delayed_until = None;
         } else if queue.calls.len() == 1 && !is_alone {
-            queue.gathers = Some(Instant::now() + Duration::from_micros(delay));
+            queue.delayed_until = Some(Instant::now() + Duration::from_micros(delay));
         }
-        queue.gathers.is_some()
+        queue.delayed_until.is_some()
     }
 
-    /// Until when the calls that are queued wait for others.
-    pub(super) fn gathers_until(&self) -> Option<Instant> {
+    /// The end of the current commit delay.
+    pub(super) fn commit_delay_end(&self) -> Option<Instant> {
         match self.delay.load(Relaxed) {
             0 => None,
-            _ => lock(&self.queue).gathers,
+            _ => lock(&self.queue).delayed_until,
         }
     }
 
-    /// Moves everything that waits into `calls`, which is empty, and `abandoned`; nothing while it waits for others.
+    /// Drains the queue into `calls`, which must be empty, and `abandoned`. Does nothing during a
+    /// commit delay.
     pub(super) fn take(&self, calls: &mut VecDeque<Submitted>, abandoned: &mut Vec<CallId>) {
         debug_assert!(calls.is_empty(), "calls taken before are still there");
         let mut queue = lock(&self.queue);
-        if queue.gathers.is_some_and(|until| Instant::now() < until) {
+        if queue
+            .delayed_until
+            .is_some_and(|until| Instant::now() < until)
+        {
             return;
         }
-        queue.gathers = None;
+        queue.delayed_until = None;
         mem::swap(&mut queue.calls, calls);
         (queue.bytes, queue.has_refused) = (0, false);
         abandoned.append(&mut queue.abandoned);
-        if mem::take(&mut queue.somebody_waits) {
+        if mem::take(&mut queue.has_blocked_callers) {
             self.room.notify_waiters();
         }
     }
 
-    /// Hands answers over and wakes the callers that wait for them. `ended` is called for every call that this ends.
+    /// Delivers responses and wakes their callers. Calls `ended` for each call that this completes.
     pub(super) fn answer(
         &self,
         answers: &mut Vec<(CallId, Answer)>,
@@ -264,7 +274,7 @@ impl Calls {
         let mut answers = answers.drain(..);
         while !answers.as_slice().is_empty() {
             let mut queue = lock(&self.queue);
-            for (id, answer) in answers.by_ref().take(ANSWERS) {
+            for (id, answer) in answers.by_ref().take(RESPONSES_PER_LOCK) {
                 if let Some(mut end) = queue.pending.answer(id, answer) {
                     wakers.extend(end.waker.take());
                     ended(end);
@@ -275,18 +285,20 @@ impl Calls {
         }
     }
 
-    /// The service has been notified that a call was abandoned. False when it was answered before.
+    /// Frees an abandoned call after the service was notified. Returns false if it already had a
+    /// response.
     pub(super) fn release(&self, id: CallId) -> bool {
         lock(&self.queue).pending.release(id)
     }
 
-    /// Refuses what waits and what comes.
+    /// Rejects all queued and future calls.
     pub(super) fn stop(&self) {
         self.refuse(VecDeque::new());
     }
 
-    /// The service has ended. `unseen`: calls that were taken and that the service has not seen. They
-    /// are refused, as are those still queued; all other open calls are answered with *unknown*.
+    /// Completes all calls after the service has stopped. Rejects the queued calls and `unseen`,
+    /// which were dequeued but never reached the service. The outcome of all other open calls is
+    /// unknown.
     pub(super) fn end(&self, unseen: VecDeque<Submitted>) {
         self.refuse(unseen);
         let open = lock(&self.queue).pending.waiting();
@@ -309,7 +321,7 @@ impl Calls {
     }
 }
 
-/// The answer to a call, when it comes. Dropping it abandons the call.
+/// The future response to a call. Dropping it abandons the call.
 #[derive(Debug)]
 #[must_use = "dropping it abandons the call"]
 pub struct Reply(Stage);
@@ -334,7 +346,7 @@ impl Future for Reply {
                 };
                 answer
             }
-            Stage::Done => panic!("an answer is given once: polled after completion"),
+            Stage::Done => panic!("Reply polled after completion"),
         };
         self.0 = Stage::Done;
         Poll::Ready(answer)

@@ -1,4 +1,4 @@
-//! What operators learn about a node: its status, and lines in the log about its leader, its disk and its application.
+//! Publishes a node's status, and logs events about its leader, disk and application.
 
 use super::{
     pump::{Application, Pump},
@@ -12,15 +12,15 @@ use alloc::{
 };
 use core::{mem, time::Duration};
 
-/// A write that takes so long is worth a line in the log when its node stops leading.
+/// A write pending for this long is logged when the node loses leadership.
 const DISK_HANGS: Duration = Duration::from_millis(500);
 
-/// A service that works for so long on one batch is taken for one that hangs.
+/// A service that spends this long on one batch is presumed hung.
 const SERVICE_HANGS: Duration = Duration::from_secs(10);
 
-/// Why this node leads, as far as it can tell from the one that led before. A connection is lost some seconds after its node,
-/// and mostly after the election.
-fn succeeds(me: NodeId, before: Option<NodeId>, is_lost: impl Fn(NodeId) -> bool) -> String {
+/// The likely reason why this node became leader, inferred from the previous leader. A connection
+/// times out seconds after its node fails, usually after the election.
+fn election_reason(me: NodeId, before: Option<NodeId>, is_lost: impl Fn(NodeId) -> bool) -> String {
     match before {
         None => "it knew of no leader before".into(),
         Some(before) if before == me => "it led before, and no other node has since".into(),
@@ -30,7 +30,7 @@ fn succeeds(me: NodeId, before: Option<NodeId>, is_lost: impl Fn(NodeId) -> bool
 }
 
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
-    /// Notes in the log who leads from now on, and what a leader's disk did when it gave up.
+    /// Logs a leader change, and a disk stall that may have made this node step down.
     pub(super) fn log_leader(&self, now: Time) {
         let (before, leader) = (self.housekeeping.leader, self.protocol.leader());
         if before == leader {
@@ -42,7 +42,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if before == Some(me) && waits >= DISK_HANGS {
             tracing::warn!(
                 group,
-                "this node leads no more: its disk has not written for {waits:?}"
+                "this node is no longer the leader: a disk write has been pending for {waits:?}"
             );
         }
         let epoch = self.protocol.view().map(|view| view.epoch.to_string());
@@ -50,10 +50,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         match leader {
             Some(leader) if leader == me => {
                 let connected = self.outbound.transport.round_trips();
-                // Some transports know no round trip.
+                // Some transports do not report round trips.
                 let is_lost =
                     |node| !connected.is_empty() && connected.iter().all(|(peer, _)| *peer != node);
-                let why = succeeds(me, self.housekeeping.led, is_lost);
+                let why = election_reason(me, self.housekeeping.led, is_lost);
                 tracing::info!(group, epoch, "this node leads: {why}");
             }
             Some(leader) => tracing::info!(group, epoch, "node {leader} leads"),
@@ -61,14 +61,15 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
     }
 
-    /// A service that hangs at a leader stops its group, because the leader itself goes on. No other node can tell.
+    /// Logs a hung service at the leader. It blocks the group, because the protocol keeps leading,
+    /// and no other node can detect it.
     pub(super) fn log_service(&mut self, now: Time) {
         let Application::Apart(channel, _) = &self.application else {
             return;
         };
         let busy = channel.works_for(now);
         self.counters.service_busy_ns.set_span(busy);
-        // Others go on without a follower, which may be restoring a large state.
+        // A busy follower does not block the group, and may be restoring a large state.
         let leads = self.protocol.leader() == Some(self.outbound.node);
         let hangs = leads && busy >= SERVICE_HANGS;
         if hangs && !self.housekeeping.service_hangs {
@@ -77,8 +78,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 tracing::error!(
                     group,
                     applied,
-                    "the application has waited for a thread for {busy:?}, because those of other groups hold all that \
-                     the tokio runtime has for blocking work: end this process, and allow more threads with \
+                    "the application has waited for a thread for {busy:?}, because other groups occupy all blocking threads of \
+                     the tokio runtime: stop this process, and allow more threads with \
                      `max_blocking_threads`"
                 );
             } else {
@@ -93,7 +94,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.housekeeping.service_hangs = hangs;
     }
 
-    /// What the protocol asks its operator to mend, whenever that changes.
+    /// Logs the protocol's warning for the operator whenever it changes.
     pub(super) fn log_warning(&mut self) {
         let warning = self.protocol.warning();
         if warning == self.housekeeping.warned {
@@ -102,14 +103,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let group = self.records.reports.group().0;
         match &warning {
             Some(warning) => tracing::warn!(group, "{warning}"),
-            None => tracing::info!(group, "mended: what this node has last warned of"),
+            None => tracing::info!(group, "the problem in this node's last warning is resolved"),
         }
         self.housekeeping.warned = warning;
     }
 
     /// How long the oldest forced write has waited.
     fn disk_waits(&self, now: Time) -> Duration {
-        let oldest = self.records.under_way.front();
+        let oldest = self.records.in_flight.front();
         oldest.map_or(Duration::ZERO, |(_, since)| now.since(*since))
     }
 
@@ -153,7 +154,7 @@ mod tests {
     #[test]
     fn a_new_leader_names_the_one_before_and_what_is_known_of_it() {
         let [me, other] = [1, 2].map(NodeId);
-        let why = |before, is_lost| succeeds(me, before, |_| is_lost);
+        let why = |before, is_lost| election_reason(me, before, |_| is_lost);
         assert_eq!(why(None, false), "it knew of no leader before");
         assert!(why(Some(me), true).starts_with("it led before"));
         assert!(why(Some(other), true).ends_with("node 2, which led before, is lost"));

@@ -1,4 +1,4 @@
-//! Periodic work, which is not done in every batch: publishing the status, and keeping the log short.
+//! Periodic work between batches: publishing the status, and keeping the log short.
 
 use super::{
     pump::{Application, Pump},
@@ -12,45 +12,47 @@ use std::sync::atomic::Ordering::SeqCst;
 
 /// Bytes of records after which the disk is asked whether its log is too long.
 const RECLAIM_BYTES: u64 = 1 << 20;
-/// For so long a node that sleeps waits for something else to wake it, such as the next heartbeat: to wake a thread
-/// takes longer than this work.
+/// A sleeping node defers this work by up to this long, in case something else wakes it, such as
+/// the next heartbeat. Waking a thread costs more than the work itself.
 const SLACK: Duration = Duration::from_millis(60);
 
-/// A snapshot that was asked for may take so long until it is asked for again.
+/// Minimum interval between two snapshot requests.
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
 
-/// A group that has written less than [`RECLAIM_BYTES`] for so long is quiet.
+/// A group that writes less than [`RECLAIM_BYTES`] in this period is quiet.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// Periodic work, and when it was last done.
+/// The state of the periodic work.
 #[derive(Default)]
 pub(super) struct Housekeeping {
-    /// Whether anything has happened since the last time.
+    /// Whether anything has happened since the last run.
     pub(super) dirty: bool,
     pub(super) due: Time,
-    /// Bytes handed to the disk by the last time.
+    /// Bytes submitted to the disk as of the last run.
     pub(super) appended: u64,
-    /// The leader then: a change is published at once, because outages are measured by it.
+    /// The leader as of the last run. A change is published immediately, because it is used to
+    /// measure outages.
     pub(super) leader: Option<NodeId>,
-    /// The last one that was known.
+    /// The last known leader.
     pub(super) led: Option<NodeId>,
-    /// The log says that the service hangs.
+    /// A hung service has been logged.
     pub(super) service_hangs: bool,
-    /// What the log has last warned of.
+    /// The protocol warning that was logged last.
     pub(super) warned: Option<String>,
-    /// When a snapshot was last asked for.
+    /// When a snapshot was last requested.
     asked: Option<Time>,
-    /// When it was last looked how much the group writes, and how much it had written by then.
+    /// The start of the current measurement of the write rate, and the bytes written by then.
     looked: Option<(Time, u64)>,
 }
 
 impl Housekeeping {
-    /// When it is due: not at all while nothing happens.
+    /// When the next run is due. `None` while the node is idle.
     pub(super) fn next(&self) -> Option<Time> {
         self.dirty.then_some(self.due)
     }
 
-    /// Whether the group, which has written `appended` bytes in all, writes next to nothing. Called now and then.
+    /// Whether the group, which has written `appended` bytes in total, writes almost nothing. Call
+    /// this periodically.
     pub(super) fn is_quiet(&mut self, now: Time, appended: u64) -> bool {
         let (since, before) = *self.looked.get_or_insert((now, appended));
         if now.since(since) < QUIET {
@@ -60,12 +62,12 @@ impl Housekeeping {
         appended - before < RECLAIM_BYTES
     }
 
-    /// The log is short, so the last snapshot has helped, and the next one need not wait.
+    /// Resets the rate limit on snapshot requests, because the last snapshot has shortened the log.
     pub(super) fn log_is_short(&mut self) {
         (self.asked, self.looked) = (None, None);
     }
 
-    /// Whether to ask for a snapshot now, which is noted.
+    /// Whether a snapshot may be requested now. If so, records the request.
     pub(super) fn may_ask_for_snapshot(&mut self, now: Time) -> bool {
         let may = self.asked.is_none_or(|at| now.since(at) >= SNAPSHOT_WITHIN);
         if may {
@@ -74,12 +76,12 @@ impl Housekeeping {
         may
     }
 
-    /// When a node wakes for it alone.
+    /// When a node wakes only for this work.
     pub(super) fn wake(&self) -> Option<Time> {
         self.next().map(|due| due + SLACK)
     }
 
-    /// Makes it due at once.
+    /// Makes the work due immediately.
     pub(super) fn hurry(&mut self) {
         (self.dirty, self.due) = (true, Time::ZERO);
     }
@@ -93,7 +95,7 @@ impl Housekeeping {
 
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Publishes a status and asks the disk whether its log is too long.
-    pub(super) fn keep_house(&mut self, now: Time) {
+    pub(super) fn run_housekeeping(&mut self, now: Time) {
         self.log_leader(now);
         self.log_service(now);
         self.log_warning();
@@ -104,23 +106,28 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         housekeeping.led = housekeeping.leader.or(housekeeping.led);
         match self.records.disk.reclaim(self.records.reports.group()) {
             Some(before) => self.shorten_log(now, before),
-            // In a log of many groups the next snapshot may be due a moment later, because of the others.
+            // In a shared log, other groups may make the next snapshot due a moment later, so the
+            // rate limit stays.
             None if !self.records.disk.is_shared() => self.housekeeping.log_is_short(),
             None => {}
         }
         if let Some(keeper) = &self.keeper {
             let (last, done) = self.reached();
-            while let Some(id) = self.resting.look(self.protocol.snapshot(), last, done) {
+            while let Some(id) = self
+                .snapshot_dependency
+                .look(self.protocol.snapshot(), last, done)
+            {
                 keeper.rests_on(id);
             }
         }
         self.publish(now);
     }
 
-    /// How far the protocol has come, and how much of that is on disk and handled by the service.
+    /// Returns the records and events that the protocol has produced, and those that are durable or
+    /// handled by the service.
     fn reached(&self) -> (Reached, Reached) {
         let waiting = match &self.application {
-            // It handles events as soon as it gets them.
+            // This service handles events synchronously.
             Application::Together(_) => 0,
             Application::Apart(channel, _) => channel.waiting.load(SeqCst) as u64,
         };
@@ -136,7 +143,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         (last, done)
     }
 
-    /// The disk would like to have back what is before `before`.
+    /// Asks the protocol to release the records before `before`.
     fn shorten_log(&mut self, now: Time, before: Lsn) {
         let is_old = before > self.effects.last();
         self.protocol
@@ -145,9 +152,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.effects.release >= Some(before) {
             return;
         }
-        // Entries leave a replicated log with a snapshot alone, and a quiet group comes to its next one too late: other
-        // groups make the log of the node long, or its own records, which take a sector each however short they are.
-        // Alone on its disk, a group whose state is larger than its log would write more than it gives back.
+        // Only a snapshot releases entries of a replicated log, and a quiet group takes its next
+        // one too late. The log grows meanwhile through other groups, or through the group's own
+        // records, which take a sector each. But if a group has the log to itself and its state is
+        // larger than the log, a snapshot would write more than it frees.
         let disk = &self.records.disk;
         let pays = disk.is_shared() || disk.length().is_none_or(|length| length > reports.size());
         let is_due = pays && (is_old || self.housekeeping.is_quiet(now, self.records.bytes));

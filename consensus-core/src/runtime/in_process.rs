@@ -1,12 +1,12 @@
-//! Nodes in one process: typed messages go straight into the peers' inboxes, nothing is encoded, and
-//! nothing outlives the process.
+//! Nodes in one process. Typed messages go directly into the peers' inboxes; nothing is encoded or
+//! persisted.
 
 use super::{Inbox, NodeError, NodeParts, Options, Reports, Runnable, Running, Transport};
 use crate::{Boot, GroupId, Lsn, Members, NodeId, Wire, storage::MemoryDisk};
 use alloc::{boxed::Box, vec::Vec};
 use core::time::Duration;
 
-/// A transport to nodes of the same process. A full inbox loses its oldest messages.
+/// A transport to nodes of the same process. A full inbox drops its oldest messages.
 #[derive(Debug)]
 pub struct Peers<M> {
     node: NodeId,
@@ -17,12 +17,12 @@ pub struct Peers<M> {
 struct Peer<M> {
     node: NodeId,
     inbox: Inbox<M>,
-    /// What this batch sends there.
+    /// The messages of the current batch.
     messages: Vec<M>,
 }
 
 impl<M> Peers<M> {
-    /// From `node` to every other node in `inboxes`.
+    /// Creates the transport from `node` to every other node in `inboxes`.
     pub fn new<'a>(node: NodeId, inboxes: impl IntoIterator<Item = (NodeId, &'a Inbox<M>)>) -> Self
     where
         M: 'a,
@@ -55,17 +55,17 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     }
 }
 
-/// Starts `nodes` fresh nodes, numbered from 1, that talk over channels and keep nothing: every
-/// record counts as durable when it is handed over. For benchmarks and examples.
+/// Starts `nodes` new nodes, numbered from 1, that communicate over channels and persist nothing:
+/// every record counts as durable immediately. For benchmarks and examples.
 ///
-/// They look for more work only when woken, whatever [`Options::idle_poll`] says: all are on one runtime,
-/// and a node that stays awake there takes the processor from the others.
+/// [`Options::idle_poll`] is ignored: the nodes share one runtime, so a polling node would take CPU
+/// time from the others.
 ///
 /// # Errors
-/// When the protocol's options do not fit that many nodes.
+/// If the protocol's options are invalid for that many nodes.
 ///
 /// # Panics
-/// Outside a tokio runtime, and when `nodes` is not a possible number of members.
+/// Outside a tokio runtime, or if `nodes` is not a valid number of members.
 pub fn cluster<A: Runnable>(
     nodes: u16,
     protocol: &A::Options,
@@ -79,12 +79,13 @@ pub fn cluster<A: Runnable>(
     parts.into_iter().map(super::start).collect()
 }
 
-/// What [`cluster`] starts, for callers that run each node on another runtime.
+/// The parts of the nodes that [`cluster`] would start, for callers that run each node on its own
+/// runtime.
 ///
-/// Each node draws its timers from [`Options::seed`] plus its number.
+/// Each node seeds its timers with [`Options::seed`] plus its ID.
 ///
 /// # Panics
-/// When `nodes` is not a possible number of members.
+/// If `nodes` is not a valid number of members.
 pub fn parts<A: Runnable>(
     nodes: u16,
     protocol: &A::Options,

@@ -1,4 +1,4 @@
-//! Membership changes and leadership transfer, as an operator's program requests them from the leader.
+//! The operator's API for membership changes and leadership transfer.
 
 use super::handle::{Handle, Reply};
 use crate::{
@@ -11,47 +11,48 @@ use bytes::Bytes;
 use core::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Between two attempts to do what is refused for now.
+/// Delay between retries after a transient rejection.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// So often a named node is offered leadership: it or the leader may be busy for a moment. One that is down never leads.
+/// Attempts to transfer leadership to a named node. It or the leader may be briefly busy, but a
+/// node that is down never succeeds.
 const TRANSFERS: u8 = 5;
 
-/// Why members or leader were not changed, or may not have been.
+/// Why a membership change or leadership transfer failed, or has an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManageError {
-    /// Certainly not done: another node leads. Ask there.
-    #[error("this node does not lead; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} does")))]
+    /// Not executed: this node is not the leader. Retry at the leader.
+    #[error("this node is not the leader; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} is")))]
     NotLeader(Option<NodeId>),
-    /// Certainly not done: another change is under way, or the leader has committed nothing of its own
-    /// yet. Ask again.
-    #[error("another change is under way; ask again when it is through")]
+    /// Not executed: another change is pending, or the leader has not yet committed an entry of its
+    /// own epoch. Retry.
+    #[error("another change is in progress; retry when it has completed")]
     ChangePending,
-    /// Certainly not done: a learner that is behind would stall the others. Ask again.
+    /// Not executed: a lagging node would stall the group. Retry.
     #[error("node {0} does not answer, or has not caught up yet; ask again")]
     NotCaughtUp(NodeId),
-    /// Certainly not done, and never will be: the last voter removed, a node promoted that is no
-    /// member, a member added twice.
-    #[error("the group cannot be changed like that")]
+    /// Not executed, and a retry will not help: for example removing the last voter, promoting a
+    /// non-member, or adding a member twice.
+    #[error("the change is not valid for the current membership")]
     Impossible,
-    /// The leader leads on, or a third node leads now.
-    #[error("leadership was not handed over; service goes on")]
+    /// The old leader still leads, or a third node was elected.
+    #[error("the leadership transfer failed; the group keeps serving")]
     TransferFailed,
-    /// Certainly not done, for a reason that has nothing to do with members.
+    /// Not executed, for a reason unrelated to membership.
     #[error("refused: {0}")]
     Refused(Refusal),
-    /// Done, or not, or perhaps later: time ran out, or leadership was lost meanwhile. Check the
-    /// membership before asking again.
-    #[error("no answer in time; it may have been done, or may be yet")]
+    /// The request timed out, or leadership was lost. It may have taken effect, or still may. Check
+    /// the membership before retrying.
+    #[error("no response in time; the request may have taken effect, or still may")]
     Unknown,
 }
 
 impl ManageError {
-    /// What an answer to [`Management::manage`] means: what was done, decoded.
+    /// Decodes the result from a response of [`Management::manage`].
     ///
     /// # Errors
-    /// Every answer but *done*.
+    /// Every response other than [`Answer::Done`].
     pub fn decode<T: Field>(answer: Answer) -> Result<T, Self> {
         let refusal = match answer {
             Answer::Done(result) => return read(result),
@@ -68,7 +69,7 @@ impl ManageError {
         })
     }
 
-    /// Whether asking the same node again later may help.
+    /// Whether the error is transient, so that a later retry at the same node may succeed.
     #[must_use]
     pub const fn is_passing(&self) -> bool {
         matches!(
@@ -81,7 +82,7 @@ impl ManageError {
 }
 
 fn read<T: Field>(result: Bytes) -> Result<T, ManageError> {
-    // Encoded by this very program or a node of the same version.
+    // Encoded by this program, or by a node of the same version.
     T::take(&mut Decoder::new(result)).map_err(|_| ManageError::Unknown)
 }
 
@@ -103,11 +104,12 @@ fn read<T: Field>(result: Bytes) -> Result<T, ManageError> {
 /// }
 /// ```
 pub trait Management: Sync {
-    /// Asks once; the answer is for [`ManageError::decode`]. *Unknown* after `within`.
+    /// Sends one request, without retries. Pass the response to [`ManageError::decode`]. Returns
+    /// [`Answer::Unknown`] after `within`.
     fn manage(&self, what: Manage, within: Duration) -> impl Future<Output = Answer> + Send;
 
-    /// Changes the membership, all at once, and waits until that is committed and in force. Returns
-    /// the log entry that holds the change. A change that is refused for now is not retried.
+    /// Applies `changes` atomically, and waits until they are committed and in effect. Returns the
+    /// index of the membership entry. Does not retry after a transient rejection.
     ///
     /// # Errors
     /// [`ManageError`].
@@ -119,8 +121,8 @@ pub trait Management: Sync {
         async move { ManageError::decode(self.manage(Manage::Change(changes), within).await) }
     }
 
-    /// Adds a node that receives the log and does not vote: the first step for every new node. It
-    /// need not run yet. Retries while that is refused for now.
+    /// Adds a node that receives the log but does not vote: the first step for every new node. The
+    /// node need not be running yet. Retries after transient rejections.
     ///
     /// # Errors
     /// [`ManageError`].
@@ -129,10 +131,10 @@ pub trait Management: Sync {
         member: Member,
         within: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        patiently(self, MemberChange::AddLearner(member), within)
+        change_with_retries(self, MemberChange::AddLearner(member), within)
     }
 
-    /// Lets a learner vote as soon as it has caught up, for which this waits.
+    /// Waits until a learner has caught up, and makes it a voter.
     ///
     /// # Errors
     /// [`ManageError`]; [`ManageError::NotCaughtUp`] when it still lags after `within`.
@@ -141,11 +143,11 @@ pub trait Management: Sync {
         node: NodeId,
         within: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        patiently(self, MemberChange::Promote(node), within)
+        change_with_retries(self, MemberChange::Promote(node), within)
     }
 
-    /// Removes a node, the leader included: it then steps down, and the others elect another.
-    /// Retries while that is refused for now.
+    /// Removes a node. A removed leader steps down, and the others elect a new one. Retries after
+    /// transient rejections.
     ///
     /// # Errors
     /// [`ManageError`].
@@ -154,7 +156,7 @@ pub trait Management: Sync {
         node: NodeId,
         within: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        patiently(self, MemberChange::Remove(node), within)
+        change_with_retries(self, MemberChange::Remove(node), within)
     }
 
     /// Readmits a member whose disk is lost or damaged, with a newly formatted disk: removes it, then
@@ -171,7 +173,7 @@ pub trait Management: Sync {
         async move {
             let began = Instant::now();
             match self.remove(member.node, within).await {
-                // It is no member any more: an earlier attempt got so far.
+                // No longer a member: an earlier attempt has already removed it.
                 Ok(_) | Err(ManageError::Impossible) => {}
                 Err(error) => return Err(error),
             }
@@ -180,8 +182,8 @@ pub trait Management: Sync {
         }
     }
 
-    /// Hands leadership to a voter, or to the most advanced one, and waits until it leads. Returns the node that leads.
-    /// A named node that is not elected at once is asked again a few times.
+    /// Transfers leadership to the voter `to`, or else to the most up-to-date one, and waits until
+    /// it leads. Returns the new leader. A transfer to a named node is retried a few times.
     ///
     /// # Errors
     /// [`ManageError`].
@@ -191,17 +193,18 @@ pub trait Management: Sync {
         within: Duration,
     ) -> impl Future<Output = Result<NodeId, ManageError>> + Send {
         async move {
-            // No deadline: `Duration::MAX` from now on is later than any instant.
+            // Avoid computing a deadline, because `Duration::MAX` would overflow an `Instant`.
             let asked_at = Instant::now();
             let remaining = move || within.saturating_sub(asked_at.elapsed());
-            // Where anybody may lead, an election under way may move it yet, and another attempt would bring it back.
+            // Do not retry without a named target: a pending election may still move leadership,
+            // and a retry could move it back.
             let mut left = if to.is_some() { TRANSFERS - 1 } else { 0 };
             loop {
                 let began = Instant::now();
                 let asked = self.manage(Manage::Transfer(to), remaining());
                 let led = ManageError::decode(asked.await);
-                // A leader takes no commands while it hands over: it serves for as long before the next attempt. That one
-                // is not begun when it would be cut off.
+                // A leader accepts no commands during a transfer, so let it serve for as long
+                // before the next attempt. Skip an attempt that would not finish in time.
                 let took = began.elapsed().max(PAUSE);
                 let has_failed = led == Err(ManageError::TransferFailed);
                 if !has_failed || left == 0 || 3 * took > remaining() {
@@ -214,12 +217,13 @@ pub trait Management: Sync {
     }
 }
 
-/// Repeats a change of members whose outcome is [unknown](ManageError::Unknown), as it is when another node is elected meanwhile.
-/// `attempt` gets the time that is left of `within`, and should ask a client that finds the next leader.
+/// Retries a membership change whose outcome is [unknown](ManageError::Unknown), for example after
+/// a leader change. `attempt` receives the time left of `within`, and should use a client that
+/// finds the new leader.
 ///
 /// # Errors
-/// That of the first attempt, unless a later one tells more. [`ManageError::Impossible`] may then mean that an earlier attempt has
-/// made the change: only the members tell.
+/// The first attempt's error, unless a later attempt is conclusive. [`ManageError::Impossible`] may
+/// then mean that an earlier attempt succeeded; check the membership.
 pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     within: Duration,
     mut attempt: impl FnMut(Duration) -> F,
@@ -234,7 +238,7 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
         sleep(PAUSE).await;
         match attempt(left()).await {
             known @ (Ok(_) | Err(ManageError::Impossible)) => return known,
-            // No other answer tells what has become of the first attempt.
+            // No other response reveals the outcome of the first attempt.
             Err(error @ ManageError::Refused(_)) if !error.is_passing() => break,
             Err(_) => {}
         }
@@ -242,8 +246,8 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     Err(ManageError::Unknown)
 }
 
-/// Retries while the request is refused for now.
-async fn patiently<G: Management + ?Sized>(
+/// Retries after transient rejections.
+async fn change_with_retries<G: Management + ?Sized>(
     group: &G,
     change: MemberChange,
     within: Duration,
@@ -267,7 +271,7 @@ async fn patiently<G: Management + ?Sized>(
     }
 }
 
-/// At the node itself: refused unless it leads.
+/// Manages the group through the local node, which must be the leader.
 impl Management for Handle {
     async fn manage(&self, what: Manage, within: Duration) -> Answer {
         let asked: Reply = Self::manage(self, what);
@@ -281,7 +285,8 @@ mod tests {
     use crate::DiskId;
     use std::sync::Mutex;
 
-    /// `node --rejoin` once gave up at an election, after it had moved the old folder aside.
+    /// Regression: `node --rejoin` gave up at an election, after it had moved the old directory
+    /// aside.
     #[tokio::test(start_paused = true)]
     async fn a_change_whose_answer_is_lost_is_made_again() {
         use ManageError::{Impossible, NotLeader, Unknown};
@@ -300,7 +305,7 @@ mod tests {
         assert_eq!(ended(&[unled, made]).await, unled);
     }
 
-    /// A group in which a node is elected only when it has been asked so often.
+    /// A group in which a transfer succeeds only after this many failures.
     struct Slow(Mutex<u8>);
 
     impl Management for Slow {

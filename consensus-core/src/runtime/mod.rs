@@ -1,13 +1,19 @@
-//! The tokio node: one task steps the protocol, one may run the service, and the disk has a thread of
-//! its own. Feature `runtime`.
+//! The tokio node: one task steps the protocol, another may run the service, and the disk has its
+//! own thread. Feature `runtime`.
 //!
-//! One request's way: [`Handle::call`] queues it (bounded; a full queue answers *busy*), the service
-//! turns it into a request, and the pump handles it in a batch with whatever else has come; early
-//! messages leave, the records go to the disk, held messages leave when it reports, and events lead
-//! the service to an answer. Nothing waits for a batch to fill: a batch is what came while the one
-//! before was handled.
+//! The path of a request:
 //!
-//! Every queue is bounded, and what happens at the bound is written at its field of [`Options`].
+//! 1. [`Handle::call`] queues it, or rejects it as busy if the queue is full.
+//! 2. The service turns it into a protocol request.
+//! 3. The pump, the protocol's event loop, handles it in a batch with all other pending inputs.
+//! 4. Early messages are sent, and the records are submitted to the disk.
+//! 5. Once the records are durable, the held messages are sent.
+//! 6. The protocol's events lead the service to respond.
+//!
+//! Nothing waits for a batch to fill: a batch is whatever arrived while the previous one was
+//! handled.
+//!
+//! Every queue is bounded. The fields of [`Options`] describe the behaviour at each bound.
 
 mod applier;
 mod awake;
@@ -34,7 +40,7 @@ mod shared;
 mod shared_disk;
 mod snapshots;
 mod stats;
-mod stretch;
+mod timeout_scaler;
 mod timeouts;
 mod transport;
 mod workers;

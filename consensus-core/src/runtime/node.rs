@@ -7,7 +7,7 @@ pub use error::NodeError;
 use super::{
     applier::{self, ServiceChannel, ServiceRunner},
     awake::AwakeGroups,
-    clock::{Clock, Dice},
+    clock::{Clock, TimerRng},
     event_count::EventCount,
     handle::Handle,
     housekeeping::Housekeeping,
@@ -17,12 +17,12 @@ use super::{
     pump::{Application, Pump},
     read_back::{EntryReader, LogMemory, recover},
     reports::Reports,
-    snapshots::{Resting, SnapshotReports, Snapshots},
+    snapshots::{SnapshotDependency, SnapshotReports, Snapshots},
     stats::{Counters, Counts, Status},
-    stretch::Stretch,
-    timeouts::{Leases, Retiming, TimeoutsError},
+    timeout_scaler::TimeoutScaler,
+    timeouts::{Leases, TimeoutUpdater, TimeoutsError},
     transport::Transport,
-    workers::OnWorker,
+    workers::WorkerPermit,
 };
 use crate::{
     Algorithm, Boot, Contract, Effects, Epoch, Gate, Lsn, Members, NodeId, Timeouts, Timers, Wire,
@@ -41,23 +41,23 @@ use core::{pin::Pin, task::Waker, time::Duration};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::{sync::watch, task::JoinHandle};
 
-/// What a node is made of.
+/// Everything needed to start a node.
 pub struct NodeParts<A: Algorithm, T> {
     /// The node's id.
     pub node: NodeId,
-    /// Which run of it this is: raised and synced when the disk was opened.
+    /// The boot number, which was incremented and synced when the disk was opened.
     pub boot: Boot,
     /// All members of its cluster, itself included.
     pub members: Members,
-    /// Choices that hold for the whole cluster.
+    /// Cluster-wide protocol options.
     pub protocol: A::Options,
-    /// Bounds and habits of this node's driver.
+    /// Limits and timing of this node's driver.
     pub options: Options,
-    /// What was found on the disk of this group, in order.
+    /// The records recovered for this group, in order.
     pub recovered: Vec<Recovered>,
-    /// The newest record that the disk has ever numbered for this group; it may be released since.
+    /// The highest LSN ever assigned for this group, even if that record was released since.
     pub durable: Lsn,
-    /// Takes what will be written.
+    /// The disk to which records are written.
     pub disk: Box<dyn Disk>,
     /// The reports of that disk; its [`completion`](Reports::completion) was given to the disk.
     pub reports: Reports,
@@ -73,7 +73,7 @@ pub fn inbox<M: Wire>(reports: &Reports, options: &Options) -> Inbox<M> {
     Inbox::new(Arc::clone(reports.wakeups()), options)
 }
 
-/// What tasks may run: any algorithm whose types may move between threads.
+/// An algorithm that can run on tokio tasks, because all its types are `Send`.
 pub trait Runnable:
     Algorithm<
         Config: Send,
@@ -102,7 +102,7 @@ impl<A> Runnable for A where
 {
 }
 
-/// A node that runs. Dropping it shuts the node down without waiting for that.
+/// A running node. Dropping it starts a shutdown without waiting for it.
 #[derive(Debug)]
 pub struct Running<A: Algorithm> {
     node: NodeId,
@@ -116,24 +116,23 @@ pub struct Running<A: Algorithm> {
     stopping: Arc<AtomicBool>,
     resigns: Arc<AtomicBool>,
     wakeups: Arc<EventCount>,
-    retiming: Retiming,
+    timeout_updater: TimeoutUpdater,
     log_memory: LogMemory,
     snapshots: Option<SnapshotReports>,
-    /// None once it has been waited for.
+    /// `None` once the task has been joined.
     pump: Option<JoinHandle<Result<(), NodeError>>>,
-    /// How it has ended, once it has been waited for.
+    /// The task's result, once it has been joined.
     outcome: Result<(), NodeError>,
-    /// How it has ended, once it has.
+    /// Publishes the task's result when it finishes.
     end: watch::Receiver<Option<Result<(), String>>>,
 }
 
-/// Rebuilds the protocol from what its disk holds and starts the node's tasks on the runtime of the
-/// caller.
+/// Recovers the protocol from its records, and starts the node's tasks on the caller's runtime.
 ///
 /// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
 /// # Errors
-/// When the configuration is not valid or the log cannot be read as this protocol's; the disk is
+/// If the configuration is invalid, or the log is not a valid log of this protocol. The disk is
 /// then dropped unchanged.
 ///
 /// # Panics
@@ -145,8 +144,8 @@ pub fn start<A: Runnable, T: Transport<A::Message>>(
     start_with(parts, Box::new(service), None)
 }
 
-/// As [`start`], with the caller's service instead of the one for harnesses, and with a keeper for
-/// its snapshots.
+/// Like [`start`], with the caller's service instead of the test harnesses' one, and an optional
+/// snapshot store.
 ///
 /// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
@@ -163,8 +162,9 @@ pub fn start_with<A: Runnable, T: Transport<A::Message>>(
     start_on(parts, service, snapshots, &Context::default())
 }
 
-/// As [`start_with`], and after `rests_after` heartbeats without a request the protocol may rest: the caller's transport
-/// keeps the promises of [`Protocol::may_rest`](crate::Protocol::may_rest).
+/// Like [`start_with`], but the protocol may quiesce after `rests_after` idle heartbeats. The
+/// caller's transport must meet the requirements of
+/// [`Protocol::may_rest`](crate::Protocol::may_rest).
 ///
 /// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
@@ -186,9 +186,10 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
     start_on(parts, service, snapshots, &context)
 }
 
-/// As [`start_with`], for one of many nodes in a process: a service that is placed [apart](Placement::Apart) delays
-/// others by a few milliseconds at most, even if it never returns. With `rests_after` the protocol may rest, as with [`start_resting`]. Give all of them
-/// the same `awake`: default time-outs and heartbeat intervals are longer while hundreds do not rest.
+/// Like [`start_with`], for one of many nodes in a process. A service that is placed
+/// [apart](Placement::Apart) delays the others by at most a few milliseconds, even if it never
+/// returns. `rests_after` enables quiescence, as in [`start_resting`]. Pass the same `awake` to all
+/// nodes: it scales up default timeouts and heartbeat intervals while hundreds of them are awake.
 ///
 /// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
@@ -213,13 +214,13 @@ pub fn start_among<A: Runnable, T: Transport<A::Message>>(
     start_on(parts, service, snapshots, &context)
 }
 
-/// The surroundings of a node, for [`start_on`]. The default is that of [`start_with`].
+/// Optional settings for [`start_on`]. The default corresponds to [`start_with`].
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Context<'a> {
     /// The node is one of many in a process: see [`start_among`].
     pub among: Option<&'a AwakeGroups>,
-    /// The protocol may rest: see [`start_resting`].
+    /// The protocol may quiesce: see [`start_resting`].
     pub rests_after: Option<u8>,
     /// The node's disk. A driver that readmits nodes must give it, and must filter messages with
     /// [`admit`](crate::admission::admit) and [`Running::rosters`].
@@ -246,7 +247,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let among = context.among;
     let node = parts.node;
     let has_peers = parts.members.others(node).next().is_some();
-    if let Some(reason) = parts.options.mistake(has_peers) {
+    if let Some(reason) = parts.options.invalid_option(has_peers) {
         return Err(NodeError::Config { node, reason });
     }
     let config = A::config(&parts.protocol, &parts.members, node)
@@ -293,9 +294,10 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         Arc::clone(&snapshots.keeper)
     });
     let (told, group) = watch::channel(None);
-    let (retiming, pace) = Retiming::new::<A>(&parts.protocol, parts.members.clone(), node);
-    let mut stretch = Stretch::new(pace, parts.members, group.clone());
-    stretch.among = among
+    let (timeout_updater, pace) =
+        TimeoutUpdater::new::<A>(&parts.protocol, parts.members.clone(), node);
+    let mut timeout_scaler = TimeoutScaler::new(pace, parts.members, group.clone());
+    timeout_scaler.among = among
         .filter(|_| A::CONTRACT == Contract::ReplicatedLog)
         .map(AwakeGroups::enter);
     let reports = snapshots.as_ref().map(|kept| kept.reports.clone());
@@ -312,10 +314,10 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         Placement::Apart => {
             let channel = Arc::new(ServiceChannel::new(Arc::clone(&wakeups), service_wakeups));
             let (shared, limit) = (Arc::clone(&channel), options.events_waiting);
-            let on_worker = among.is_none().then(OnWorker::enter).flatten();
-            let task = match on_worker {
-                Some(on_worker) => spawn(async move {
-                    let _until_it_ends = on_worker;
+            let worker_permit = among.is_none().then(WorkerPermit::enter).flatten();
+            let task = match worker_permit {
+                Some(worker_permit) => spawn(async move {
+                    let _until_it_ends = worker_permit;
                     applier::run(runner, shared, limit).await;
                 }),
                 None => {
@@ -333,8 +335,8 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         effects: Effects::new(durable),
         gate: Gate::new(durable),
         timers: Timers::default(),
-        dice: Dice::new(options.seed),
-        stretch,
+        timer_rng: TimerRng::new(options.seed),
+        timeout_scaler,
         clock,
         outbound: Outbound {
             node,
@@ -348,7 +350,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         records: Records {
             disk: parts.disk,
             reports: parts.reports,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             bytes: 0,
         },
         entries,
@@ -367,7 +369,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         wakeups: Arc::clone(&wakeups),
         housekeeping: Housekeeping::default(),
         keeper,
-        resting: Resting::default(),
+        snapshot_dependency: SnapshotDependency::default(),
         told: 0,
         reports: reports.clone(),
         inputs: 0,
@@ -396,7 +398,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         stopping,
         resigns,
         wakeups,
-        retiming,
+        timeout_updater,
         log_memory,
         snapshots: reports,
         pump: Some(spawn(pump)),
@@ -405,7 +407,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     })
 }
 
-/// Spawns a task whose type tokio does not know: for each that it knows, all of its code for tasks is compiled again.
+/// Spawns a type-erased task, because tokio's task code is compiled again for each future type.
 fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let task: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(task);
     tokio::spawn(task)
@@ -418,73 +420,72 @@ impl<A: Algorithm> Running<A> {
         self.node
     }
 
-    /// Its clients' side.
+    /// The interface for clients.
     #[must_use]
     pub const fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Its peers' side.
+    /// The inbox for messages from peers.
     #[must_use]
     pub const fn inbox(&self) -> &Inbox<A::Message> {
         &self.inbox
     }
 
-    /// A look inside that never waits for the node, not even when its disk hangs.
+    /// The last published status. Never waits for the node, even if its disk hangs.
     #[must_use]
     pub fn status(&self) -> Status {
         self.status.borrow().clone()
     }
 
-    /// The membership of its group, each time that changes. None before the protocol has reported it,
-    /// and always where the contract knows no members.
+    /// Watches the group's membership. `None` until the protocol reports it, and always for
+    /// contracts without membership.
     #[must_use]
     pub fn group(&self) -> watch::Receiver<Option<Arc<Group>>> {
         self.group.clone()
     }
 
-    /// The protocol's [rosters](Algorithm::rosters), each time that they change. None for a
-    /// protocol that has none.
+    /// Watches the protocol's [rosters](Algorithm::rosters). `None` if the protocol has none.
     #[must_use]
     pub fn rosters(&self) -> Option<watch::Receiver<Arc<[Roster]>>> {
         self.rosters.clone()
     }
 
-    /// Every status as it is published.
+    /// Watches the node's status and counters.
     #[must_use]
     pub fn watch(&self) -> Watch {
         Watch {
             status: self.status.clone(),
             led: self.led.clone(),
             counters: Arc::clone(&self.counters),
-            timeouts: self.retiming.watch(),
+            timeouts: self.timeout_updater.watch(),
             reports: self.handle.calls().reports().clone(),
         }
     }
 
-    /// What it has counted so far.
+    /// The current values of the node's counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counters.read()
     }
 
-    /// Changes the time-outs of a replicated log's protocol while the node runs, to those of `options`; all else
-    /// in `options` is ignored. What counts is the option that [`Algorithm::timeouts`] names, such as Raft's
-    /// shortest election timeout: the other waits keep their proportions to it. Give every node of the group the
-    /// same, and the next start of this node too.
+    /// Changes the timeouts of a running replicated log to those in `options`, and ignores all
+    /// other options. Only the option that [`Algorithm::timeouts`] names is read, such as Raft's
+    /// minimum election timeout; the other timers keep their ratio to it. Use the same value on
+    /// every node of the group, and at this node's next start.
     ///
-    /// Longer ones are in force at once, shorter ones after ten seconds: if all nodes are changed within that
-    /// time, nobody stands for election because of it. Shorter ones are refused unless `leases` is
-    /// [`Leases::Off`].
+    /// Longer timeouts apply immediately, and shorter ones after ten seconds. If all nodes are
+    /// changed within that time, the change causes no election. Shorter timeouts are rejected
+    /// unless `leases` is [`Leases::Off`].
     ///
     /// # Errors
-    /// [`TimeoutsError`]; nothing has changed then.
+    /// [`TimeoutsError`], in which case nothing has changed.
     pub fn set_timeouts(&self, options: &A::Options, leases: Leases) -> Result<(), TimeoutsError> {
-        self.retiming.set::<A>(options, leases)
+        self.timeout_updater.set::<A>(options, leases)
     }
 
-    /// From now on, a snapshot is taken when so many bytes of commands have been applied since the last one; zero:
-    /// never. Does nothing where no snapshots are kept.
+    /// Sets the number of applied command bytes after which the next snapshot is taken; zero means
+    /// never. Has no effect on a node without a snapshot store.
     pub fn set_snapshot_bytes(&self, bytes: usize) {
         if let Some(reports) = &self.snapshots {
             reports.take_each(bytes);
@@ -499,25 +500,25 @@ impl<A: Algorithm> Running<A> {
         self.log_memory.set(bytes);
     }
 
-    /// Replaces [`Options::calls_open`], the number of calls that the service works on at most. Those that are open
-    /// already go on.
+    /// Changes [`Options::calls_open`], the maximum number of calls open at the service. Calls that
+    /// are already open continue.
     pub fn set_calls_open(&self, calls: usize) {
         self.handle.calls().set_open_limit(calls);
     }
 
-    /// From now on, calls wait for so long for those of other clients, so that they share messages and syncs; zero, as
-    /// at first: they do not wait. This saves much of the processor time where calls are frequent but not yet so
-    /// frequent that they meet anyway, and makes each take longer by up to the delay and a millisecond. A client that
-    /// is alone never waits.
+    /// Sets how long calls wait for other clients' calls, so that they share messages and syncs.
+    /// Default zero. A delay saves much CPU time at rates where calls are frequent but do not yet
+    /// form batches by themselves. It adds up to the delay plus a millisecond to each call's
+    /// latency. A lone client never waits.
     pub fn set_commit_delay(&self, delay: Duration) {
         self.handle.calls().set_delay(delay);
     }
 
-    /// Waits until the node stops by itself, which it does only when something breaks. Once it has stopped, each
-    /// further call returns the same.
+    /// Waits until the node stops, which it does by itself only on a failure. Later calls return
+    /// the same result.
     ///
     /// # Errors
-    /// What broke.
+    /// The failure that stopped the node.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
         if let Some(pump) = &mut self.pump {
             let ended = pump.await;
@@ -527,11 +528,12 @@ impl<A: Algorithm> Running<A> {
         self.outcome.clone()
     }
 
-    /// Refuses new calls, gives open ones [`Options::drain`] to end, lets a leader
-    /// [resign](Algorithm::resign), answers the rest with *unknown*, and closes the disk.
+    /// Rejects new calls, waits up to [`Options::drain`] for open ones, lets a leader
+    /// [resign](Algorithm::resign), completes the remaining calls as *unknown*, and closes the
+    /// disk.
     ///
     /// # Errors
-    /// What broke before or while shutting down. [`NodeError::Hangs`] when the application runs
+    /// A failure before or during the shutdown. [`NodeError::Hangs`] if the application runs
     /// [apart](Placement::Apart) and does not return within ten seconds.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.resigns.store(true, SeqCst);
@@ -539,8 +541,8 @@ impl<A: Algorithm> Running<A> {
         self.wait().await
     }
 
-    /// Waits until the node has stopped and its disk is closed, for code that does not own the node. The error says
-    /// what broke.
+    /// Waits until the node has stopped and its disk is closed, for code that does not own the
+    /// node. The error describes the failure.
     pub fn ended(&self) -> impl Future<Output = Result<(), String>> + Send + use<A> {
         let mut end = self.end.clone();
         async move {
@@ -551,7 +553,8 @@ impl<A: Algorithm> Running<A> {
         }
     }
 
-    /// The same as [`stop`](Self::stop), for code that does not own the node.
+    /// Returns a closure that does the same as [`stop`](Self::stop), for code that does not own the
+    /// node.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<A> {
         let (stopping, wakeups) = (Arc::clone(&self.stopping), Arc::clone(&self.wakeups));
         move || {
@@ -560,7 +563,7 @@ impl<A: Algorithm> Running<A> {
         }
     }
 
-    /// Begins a shutdown; [`wait`](Self::wait) for its end.
+    /// Starts a shutdown. Use [`wait`](Self::wait) to wait for its completion.
     pub fn stop(&self) {
         self.stopping.store(true, SeqCst);
         self.wakeups.notify();
@@ -584,8 +587,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The time-outs that the node was started with, or that were set since; see [`Running::set_timeouts`]. None
-    /// where they cannot be changed.
+    /// The node's configured timeouts; see [`Running::set_timeouts`]. `None` if they cannot be
+    /// changed.
     #[must_use]
     pub fn timeouts(&self) -> Option<Timeouts> {
         self.timeouts.as_ref().map(|set| *set.borrow())
@@ -597,26 +600,28 @@ impl Watch {
         self.status.borrow().clone()
     }
 
-    /// Who leads, and under which epoch, whenever that changes.
+    /// Watches the leader and its epoch.
     #[doc(hidden)]
     #[must_use]
     pub fn led(&self) -> watch::Receiver<(Epoch, Option<NodeId>)> {
         self.led.clone()
     }
 
-    /// What the node has counted so far.
+    /// The current values of the node's counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counters.read()
     }
 
-    /// Whether this node of a replicated log is not [awake](crate::Algorithm::is_awake): see [`start_resting`].
+    /// Whether this node of a replicated log is quiesced, that is, not
+    /// [awake](crate::Algorithm::is_awake): see [`start_resting`].
     #[must_use]
     pub fn is_resting(&self) -> bool {
         self.counters.is_resting()
     }
 
-    /// Waits until the node's disk is full; not at all while it is. For ever if the node ends before.
+    /// Waits until the node's disk is full, and returns immediately if it is. Never returns if the
+    /// node stops first.
     #[doc(hidden)]
     pub async fn disk_filled(&self) {
         self.reports.filled().await;

@@ -3,24 +3,26 @@
 use alloc::string::String;
 use core::time::Duration;
 
-/// Bounds and timing of one node's driver. Every queue has a bound.
+/// Limits and timing of one node's driver. Every queue is bounded.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Messages, and as many calls, handled before the batch is flushed. Default 1024: beyond that a
-    /// batch gains nothing, outgrows the processor's caches and delays its first answer.
+    /// Maximum number of messages, and separately of calls, per batch. Default 1024: a larger batch
+    /// gains nothing, outgrows the CPU caches and delays its first response.
     pub batch: usize,
-    /// Messages a lane of the inbox holds. Default 65536.
+    /// Capacity of each inbox lane, in messages. Default 65536.
     pub inbox_messages: usize,
-    /// Bytes a lane of the inbox holds. Default 64 MiB.
+    /// Capacity of each inbox lane, in bytes. Default 64 MiB.
     pub inbox_bytes: usize,
-    /// Calls accepted and not yet seen by the service; more are refused as busy. Default 16384.
+    /// Maximum number of calls queued for the service. Further calls are rejected as busy. Default
+    /// 16384.
     pub calls_queued: usize,
-    /// Bytes of the bodies of those calls; more are refused as busy. Default 64 MiB.
+    /// Maximum body bytes of those calls. Further calls are rejected as busy. Default 64 MiB.
     pub calls_bytes: usize,
-    /// Calls that the service works on; more are refused as busy. Default 65536.
+    /// Maximum number of calls open at the service. Further calls are rejected as busy. Default
+    /// 65536.
     pub calls_open: usize,
-    /// Bytes on their way to the disk above which the node takes no calls and no log messages; above
-    /// twice that it reads nothing from peers at all. Default 64 MiB.
+    /// Bytes queued for the disk above which the node stops reading calls and log messages. Above
+    /// twice this, it reads nothing from peers. Default 64 MiB.
     pub disk_backlog: usize,
     /// Events that wait for a service on a task of its own, above which the node takes no calls and
     /// no log messages. It takes none either while they stand for more than so many times 4 KiB of its
@@ -29,25 +31,26 @@ pub struct Options {
     pub events_waiting: usize,
     /// Where the service runs.
     pub placement: Placement,
-    /// How long a shutdown waits for open calls, and two round trips, before it answers them with *unknown*.
-    /// Default 1 s.
+    /// How long a shutdown waits for open calls, plus two round trips, before it completes them as
+    /// *unknown*. Default 1 s.
     pub drain: Duration,
-    /// How often the published status is renewed at most; a change of leader renews it at once. Default
+    /// Minimum interval between status updates. A leader change is published immediately. Default
     /// 100 ms.
     pub status_every: Duration,
-    /// How long a node that has worked on a command polls for more before it sleeps. Default zero: it sleeps at
-    /// once. To wake a thread takes as long as a good part of a commit, above all on virtual machines, so that 1 ms,
-    /// about what a commit takes, answers a lone client sooner. It also keeps a core busy at every node, at a
-    /// thousand commands a second already: only for machines that have nothing else to do. Other threads and tasks
-    /// with work get the processor meanwhile, and heartbeats alone keep no node awake.
+    /// How long a node busy-polls after handling a command before it sleeps. Default zero. Waking a
+    /// thread takes a large part of a commit's latency, especially on virtual machines, so 1 ms
+    /// (about one commit) speeds up a lone client. It also keeps one core busy per node from a
+    /// thousand commands per second, so use it only on dedicated machines. The poll yields to other
+    /// threads and tasks, and heartbeats alone do not trigger it.
     pub idle_poll: Duration,
-    /// Seeds the moments at which timers fire. Give every node and every start another. Default 0.
+    /// Seeds the randomized timers. Use a different value for every node and every start. Default
+    /// 0.
     pub seed: u64,
 }
 
 impl Options {
-    /// A value with which a node would run and never do anything.
-    pub(super) fn mistake(&self, has_peers: bool) -> Option<String> {
+    /// Describes an option value with which the node could never make progress.
+    pub(super) fn invalid_option(&self, has_peers: bool) -> Option<String> {
         let option = match self {
             Self { batch: 0, .. } => "batch",
             Self {
@@ -64,13 +67,13 @@ impl Options {
 /// Where the service runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Placement {
-    /// On the task that steps the protocol: a hop less each way. For services that compute and never
-    /// wait; a slow one delays its node's agreement.
+    /// On the protocol's task, which saves a task switch in each direction. For services that never
+    /// block; a slow one delays the protocol.
     #[default]
     Together,
-    /// On a task of its own: applying, however slow, never delays agreement. Events that the protocol has
-    /// emitted and the service has not taken wait in a queue. The pump never waits for room in it: above
-    /// [`Options::events_waiting`] the node takes no more commands until the service has caught up.
+    /// On its own task, so that slow applying never delays the protocol. Events wait in a queue on
+    /// which the protocol never blocks. Above [`Options::events_waiting`], the node accepts no
+    /// commands until the service has caught up.
     Apart,
 }
 

@@ -107,7 +107,7 @@ pub(super) struct Records {
     pub(super) disk: Box<dyn Disk>,
     pub(super) reports: Reports,
     /// The forced writes that have not been reported durable, and when each was submitted.
-    pub(super) under_way: VecDeque<(Lsn, Time)>,
+    pub(super) in_flight: VecDeque<(Lsn, Time)>,
     /// The total number of bytes submitted.
     pub(super) bytes: u64,
 }

@@ -5,7 +5,7 @@ mod finish;
 
 use super::{
     applier::{ServiceChannel, ServiceRunner},
-    clock::{Clock, Dice},
+    clock::{Clock, TimerRng},
     closing::close_aside,
     event_count::{EventCount, lock},
     handle::Calls,
@@ -15,9 +15,9 @@ use super::{
     options::Options,
     outbound::{Outbound, Records},
     read_back::EntryReader,
-    snapshots::{Resting, SnapshotKeeper, SnapshotReports},
+    snapshots::{SnapshotDependency, SnapshotKeeper, SnapshotReports},
     stats::{Counters, Status},
-    stretch::Stretch,
+    timeout_scaler::TimeoutScaler,
     transport::Transport,
 };
 use crate::{
@@ -51,8 +51,8 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) effects: Effects<A>,
     pub(super) gate: Gate,
     pub(super) timers: Timers<A::Timer>,
-    pub(super) dice: Dice,
-    pub(super) stretch: Stretch,
+    pub(super) timer_rng: TimerRng,
+    pub(super) timeout_scaler: TimeoutScaler,
     pub(super) clock: Clock,
     pub(super) outbound: Outbound<A::Message, T, A::Event>,
     pub(super) records: Records,
@@ -80,7 +80,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) wakeups: Arc<EventCount>,
     pub(super) housekeeping: Housekeeping,
     pub(super) keeper: Option<Arc<dyn SnapshotKeeper>>,
-    pub(super) resting: Resting,
+    pub(super) snapshot_dependency: SnapshotDependency,
     /// The total number of events passed to the service.
     pub(super) told: u64,
     pub(super) reports: Option<SnapshotReports>,
@@ -349,7 +349,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // busy service does, because nothing else would reveal that it hangs.
         self.housekeeping.dirty = !nothing_new
             || self.housekeeping.appended < self.records.bytes
-            || self.resting.is_waiting()
+            || self.snapshot_dependency.is_waiting()
             || self.counters.service_busy_ns.get() > 0;
         Ok(Turn::Worked)
     }
@@ -387,7 +387,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let until = *deadline.get_or_insert_with(|| {
             self.calls.stop();
             // Pending calls may need two more round trips.
-            now + self.options.drain + 2 * self.stretch.round_trip()
+            now + self.options.drain + 2 * self.timeout_scaler.round_trip()
         });
         if self.is_resigning {
             let is_other = |leader| leader != self.outbound.node;
@@ -401,7 +401,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_drained = now >= until || (open == 0 && self.requests.is_empty());
         if is_drained && self.resigns.swap(false, SeqCst) && self.protocol.resign() {
             self.is_resigning = true;
-            *deadline = Some(now + hand_over_within(self.stretch.round_trip()));
+            *deadline = Some(now + hand_over_within(self.timeout_scaler.round_trip()));
             // Force a batch, which starts the transfer.
             self.housekeeping.hurry();
             return false;
@@ -436,7 +436,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let leader = self.protocol.leader();
         if self.housekeeping.is_due(now, self.records.bytes, leader) {
-            self.keep_house(now);
+            self.run_housekeeping(now);
         }
         self.finish(now).await;
     }
@@ -446,18 +446,18 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // records.
         self.gate
             .open(durable, &mut self.effects, &mut self.outbound);
-        let unheard = self.records.reports.take_unheard();
-        let waits = &mut self.records.under_way;
+        let deferred = self.records.reports.take_deferred();
+        let waits = &mut self.records.in_flight;
         let mut newest = None;
         while let Some((last, since)) = waits.pop_front_if(|(last, _)| *last <= durable) {
-            let report = unheard.iter().find(|(reported, _)| *reported >= last);
+            let report = deferred.iter().find(|(reported, _)| *reported >= last);
             let synced = report.map_or(now, |(_, at)| self.clock.time(*at).min(now));
             self.counters.sync_count.add(1);
             self.counters.sync_ns.span(synced.since(since));
             newest = Some((synced, since));
         }
         if let Some((synced, written)) = newest {
-            self.stretch.on_synced(synced, written);
+            self.timeout_scaler.on_synced(synced, written);
         }
         self.protocol
             .handle(now, Input::Durable(durable), &mut self.effects);

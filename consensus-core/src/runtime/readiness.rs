@@ -1,10 +1,11 @@
-//! How a node finds out that it has everything that its group had committed.
+//! How a node determines that it has applied everything that its group had committed.
 //!
-//! 1. An entry of the present leader's epoch is applied. A leader that appends none by itself, as Multi-Paxos' does,
-//!    appends an empty command here: every release refuses it as malformed, and no state changes.
-//! 2. The protocol is asked how far the group has committed, as for a linearizable read, and everything up to there is
-//!    applied. A restarted node may have entries of a leader's epoch on its disk and lack the latest. Where a protocol
-//!    reads at the leader only, the other nodes go without this step.
+//! 1. It applies an entry of the current leader's epoch. If the protocol appends none on election,
+//!    as in Multi-Paxos, the leader appends an empty command here. Every release rejects that
+//!    command as malformed, so no state changes.
+//! 2. It asks the protocol for the commit index, as for a linearizable read, and applies all
+//!    entries up to it. A restarted node may have entries of the leader's epoch and still lack the
+//!    latest. If the protocol serves reads only at the leader, followers skip this step.
 
 use super::event_count::lock;
 use crate::{
@@ -20,24 +21,24 @@ use std::sync::{
 };
 use tokio::sync::oneshot;
 
-/// By then an entry that the protocol appends at the beginning of an epoch is usually committed.
-const OWN_ENTRY_AFTER: Duration = Duration::from_millis(250);
-/// A question that could not be answered is asked again after this.
-const ASKED_AGAIN: Duration = Duration::from_millis(20);
+/// Time within which a protocol's own first entry of an epoch is usually committed.
+const EMPTY_COMMAND_DELAY: Duration = Duration::from_millis(250);
+/// Delay before a failed read of the commit index is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// How far the group had committed when that was asked.
+/// The group's commit index at the time of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Committed {
     Through(Index),
-    /// The protocol answers reads at the leader only.
+    /// The protocol serves reads only at the leader.
     OnlyLeaderKnows,
 }
 
-type Question = oneshot::Sender<Committed>;
+type CommitIndexRequest = oneshot::Sender<Committed>;
 
-/// Questions on their way to the service, from any task.
+/// Requests for the commit index, queued for the service by any task.
 #[derive(Default)]
-pub(super) struct Questions {
+pub(super) struct CommitIndexRequests {
     asked: Mutex<Asked>,
     is_asked: AtomicBool,
     service: OnceLock<Waker>,
@@ -45,12 +46,12 @@ pub(super) struct Questions {
 
 #[derive(Default)]
 struct Asked {
-    waiting: Vec<Question>,
+    waiting: Vec<CommitIndexRequest>,
     has_ended: bool,
 }
 
-impl Questions {
-    /// None when the node ends before it is known.
+impl CommitIndexRequests {
+    /// Requests the commit index. Returns `None` if the node stops first.
     pub(super) async fn ask(&self) -> Option<Committed> {
         let (question, answer) = oneshot::channel();
         self.put([question]);
@@ -60,53 +61,54 @@ impl Questions {
         answer.await.ok()
     }
 
-    fn put(&self, questions: impl IntoIterator<Item = Question>) {
+    fn put(&self, questions: impl IntoIterator<Item = CommitIndexRequest>) {
         let mut asked = lock(&self.asked);
         if !asked.has_ended {
-            // Who has asked may have given up.
+            // Drop requests whose caller has given up.
             let questions = questions.into_iter().filter(|asked| !asked.is_closed());
             asked.waiting.extend(questions);
             self.is_asked.store(!asked.waiting.is_empty(), SeqCst);
         }
     }
 
-    fn take(&self) -> Vec<Question> {
+    fn take(&self) -> Vec<CommitIndexRequest> {
         let mut asked = lock(&self.asked);
         self.is_asked.store(false, SeqCst);
         mem::take(&mut asked.waiting)
     }
 
-    /// The service is woken by this.
+    /// Registers the service's waker.
     pub(super) fn wakes(&self, service: Waker) {
         // Set once, before the node runs.
         let _ = self.service.set(service);
     }
 
-    /// The node has ended: no question is answered any more.
+    /// Fails all pending and future requests, because the node has stopped.
     pub(super) fn end(&self) {
         lock(&self.asked).has_ended = true;
         self.take();
     }
 }
 
-/// One replica's part.
+/// One replica's state of the readiness check.
 #[derive(Default)]
 pub(super) struct Readiness {
-    /// What the protocol was asked.
-    reading: Vec<(Token, Vec<Question>)>,
+    /// The reads in flight, each with the requests that wait for it.
+    reading: Vec<(Token, Vec<CommitIndexRequest>)>,
     tokens: u64,
-    /// The protocol could not answer; it is asked again then.
+    /// When to retry a rejected read.
     again: Option<Time>,
-    /// The leader that the protocol has named in place of its last answer.
+    /// The leader that the protocol named when it last rejected a read.
     referred: Option<NodeId>,
-    /// This node leads, and appends an entry of its own then, unless one is committed before.
+    /// When this leader appends an empty command, unless an entry of its epoch is committed first.
     owes: Option<Time>,
 }
 
 impl Readiness {
-    /// The leader has changed. `owes`: to this node, and no entry of its epoch is applied yet.
+    /// Handles a leader change. `owes` means that this node leads and has applied no entry of its
+    /// epoch.
     pub(super) fn owe(&mut self, now: Time, owes: bool) {
-        self.owes = owes.then(|| now + OWN_ENTRY_AFTER);
+        self.owes = owes.then(|| now + EMPTY_COMMAND_DELAY);
     }
 
     #[inline]
@@ -114,14 +116,19 @@ impl Readiness {
         self.owes = None;
     }
 
-    pub(super) fn next_wake(&self, questions: &Questions) -> Option<Time> {
+    pub(super) fn next_wake(&self, questions: &CommitIndexRequests) -> Option<Time> {
         let is_asked = questions.is_asked.load(SeqCst);
         let asks = is_asked.then(|| self.again.unwrap_or(Time::ZERO));
         [self.owes, asks].into_iter().flatten().min()
     }
 
-    /// Asks the protocol for what is due.
-    pub(super) fn wake(&mut self, now: Time, questions: &Questions, requests: &mut Vec<Request>) {
+    /// Issues the protocol requests that are due.
+    pub(super) fn wake(
+        &mut self,
+        now: Time,
+        questions: &CommitIndexRequests,
+        requests: &mut Vec<Request>,
+    ) {
         if self.owes.take_if(|moment| *moment <= now).is_some() {
             requests.push(Request::Propose {
                 token: None,
@@ -130,7 +137,7 @@ impl Readiness {
         }
         if questions.is_asked.load(SeqCst) && self.again.is_none_or(|moment| moment <= now) {
             self.again = None;
-            // Those of the service itself count from one.
+            // Count down from the maximum, because the service's own tokens count up from one.
             let token = Token(u64::MAX - self.tokens);
             self.tokens += 1;
             self.reading.push((token, questions.take()));
@@ -138,12 +145,12 @@ impl Readiness {
         }
     }
 
-    fn take(&mut self, token: Token) -> Option<Vec<Question>> {
+    fn take(&mut self, token: Token) -> Option<Vec<CommitIndexRequest>> {
         let place = self.reading.iter().position(|(asked, _)| *asked == token)?;
         Some(self.reading.swap_remove(place).1)
     }
 
-    /// The protocol has answered a read. Whether it was one of these.
+    /// Handles a completed read. Returns whether it was a readiness read.
     #[inline]
     pub(super) fn answered(&mut self, token: Token, index: Index) -> bool {
         if self.reading.is_empty() {
@@ -157,40 +164,40 @@ impl Readiness {
         true
     }
 
-    /// The protocol has rejected a request of `node`. Whether it was one of these.
+    /// Handles a rejected request of `node`. Returns whether it was a readiness read.
     pub(super) fn rejected(
         &mut self,
         (now, node): (Time, NodeId),
         (token, reason): (Token, &Reason),
-        questions: &Questions,
+        questions: &CommitIndexRequests,
     ) -> bool {
         let Some(asked) = self.take(token) else {
             return false;
         };
         let referred = match reason {
             Reason::NotLeader { hint } => hint.filter(|leader| *leader != node),
-            // The protocol answers no reads at all.
+            // The protocol does not support reads.
             Reason::Impossible => {
                 answer(asked, Committed::OnlyLeaderKnows);
                 return true;
             }
             _ => None,
         };
-        // Once may be because of a change of leader.
+        // One redirect may be due to a leader change. Two to the same node mean leader-only reads.
         if referred.is_some() && referred == self.referred {
             answer(asked, Committed::OnlyLeaderKnows);
             return true;
         }
         self.referred = referred;
-        self.again = Some(now + ASKED_AGAIN);
+        self.again = Some(now + RETRY_DELAY);
         questions.put(asked);
         true
     }
 }
 
-fn answer(asked: Vec<Question>, committed: Committed) {
+fn answer(asked: Vec<CommitIndexRequest>, committed: Committed) {
     for question in asked {
-        // Who has asked may have given up.
+        // The caller may have given up.
         let _ = question.send(committed);
     }
 }
@@ -207,8 +214,8 @@ mod tests {
         Time::from_nanos(ms * 1_000_000)
     }
 
-    /// What is asked of the protocol at `now`.
-    fn asks(readiness: &mut Readiness, questions: &Questions, now: Time) -> Vec<Request> {
+    /// The requests issued to the protocol at `now`.
+    fn asks(readiness: &mut Readiness, questions: &CommitIndexRequests, now: Time) -> Vec<Request> {
         let mut requests = Vec::new();
         if readiness.next_wake(questions).is_some_and(|due| due <= now) {
             readiness.wake(now, questions, &mut requests);
@@ -216,7 +223,7 @@ mod tests {
         requests
     }
 
-    fn reads(readiness: &mut Readiness, questions: &Questions, now: Time) -> Token {
+    fn reads(readiness: &mut Readiness, questions: &CommitIndexRequests, now: Time) -> Token {
         match asks(readiness, questions, now)[..] {
             [Request::Read { token }] => token,
             ref others => panic!("{others:?}"),
@@ -225,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_question_outlives_a_change_of_leader() {
-        let (mut readiness, questions) = (Readiness::default(), Questions::default());
+        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
         let (question, mut answer) = oneshot::channel();
         questions.put([question]);
         let mut now = at(1);
@@ -234,7 +241,7 @@ mod tests {
             let reason = Reason::NotLeader { hint };
             assert!(readiness.rejected((now, ME), (token, &reason), &questions));
             assert_eq!(asks(&mut readiness, &questions, now), [], "not at once");
-            now = now + ASKED_AGAIN;
+            now = now + RETRY_DELAY;
         }
         let token = reads(&mut readiness, &questions, now);
         assert!(!readiness.answered(Token(1), Index(4)), "a client's read");
@@ -246,11 +253,11 @@ mod tests {
 
     #[test]
     fn a_protocol_that_reads_at_the_leader_only_is_not_asked_for_ever() {
-        let (mut readiness, questions) = (Readiness::default(), Questions::default());
+        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
         let (question, mut answer) = oneshot::channel();
         questions.put([question]);
         let hint = Some(NodeId(2));
-        for now in [at(1), at(1) + ASKED_AGAIN] {
+        for now in [at(1), at(1) + RETRY_DELAY] {
             let token = reads(&mut readiness, &questions, now);
             let reason = Reason::NotLeader { hint };
             assert!(readiness.rejected((now, ME), (token, &reason), &questions));
@@ -260,7 +267,7 @@ mod tests {
 
     #[test]
     fn nobody_is_asked_for_ever() {
-        let (mut readiness, questions) = (Readiness::default(), Questions::default());
+        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
         let (question, mut answer) = oneshot::channel();
         questions.put([question]);
         let token = reads(&mut readiness, &questions, at(1));
@@ -282,10 +289,10 @@ mod tests {
 
     #[test]
     fn a_leader_without_an_entry_of_its_own_appends_one_once() {
-        let (mut readiness, questions) = (Readiness::default(), Questions::default());
+        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
         readiness.owe(at(1), true);
         assert_eq!(asks(&mut readiness, &questions, at(2)), []);
-        let appended = asks(&mut readiness, &questions, at(1) + OWN_ENTRY_AFTER);
+        let appended = asks(&mut readiness, &questions, at(1) + EMPTY_COMMAND_DELAY);
         let expected = Request::Propose {
             token: None,
             commands: Commands::one(&[]),
@@ -296,7 +303,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_a_node_that_has_ended() {
-        let questions = Questions::default();
+        let questions = CommitIndexRequests::default();
         let [mut before, mut after] = [false, true].map(|has_ended| {
             if has_ended {
                 questions.end();

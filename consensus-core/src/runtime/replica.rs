@@ -3,7 +3,7 @@
 
 use super::{
     event_count::lock,
-    readiness::{Committed, Questions, Readiness},
+    readiness::{CommitIndexRequests, Committed, Readiness},
 };
 use crate::{
     Epoch, Index, NodeId, Protocol, StateMachine, Time,
@@ -22,20 +22,21 @@ use std::sync::{
 };
 use tokio::sync::{mpsc, watch};
 
-/// The leader and its epoch, which serves as a fencing token: requests under an older epoch can be
-/// refused.
+/// The leader and its epoch. The epoch can serve as a fencing token, to reject requests from older
+/// epochs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Leadership {
-    /// The authority. Never decreases, but a cluster that was restored from a backup begins with the backup's.
+    /// Never decreases, except that a cluster restored from a backup starts with the backup's
+    /// epoch.
     pub epoch: Epoch,
-    /// Its holder; none while an election is on.
+    /// The leader; `None` during an election.
     pub leader: Option<NodeId>,
 }
 
-/// How far a node has come, as of the last event that its service has handled.
+/// A node's progress as of the last event that its service handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The last entry whose effect the state has.
+    /// The last entry applied to the state.
     pub applied: Index,
     /// That entry's epoch.
     pub epoch: Epoch,
@@ -44,35 +45,35 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether a leader is known and an entry of its own epoch has been applied here: from then on
-    /// everything that was committed before its election is in the state, and the group takes changes
-    /// of its members. A leader whose protocol appends nothing when it is elected, as Multi-Paxos, appends an empty
-    /// command a quarter of a second later, unless a client was faster. One of release 0.1 does not, and this holds from its
-    /// first command on.
+    /// Whether a leader is known and an entry of its epoch has been applied here. The state then
+    /// includes everything committed before the election, and the group accepts membership changes.
+    /// If the protocol appends no entry on election, as in Multi-Paxos, the leader appends an empty
+    /// command after 250 ms unless a client's command comes first. A leader of release 0.1 does
+    /// not, so this holds only after its first command.
     ///
-    /// After a restart the state may still lack what was committed under the same leader meanwhile:
-    /// [`ReplicaWatch::wait_until_ready`] waits for that too.
+    /// After a restart, the state may still lack later entries of the same leader.
+    /// [`ReplicaWatch::wait_until_ready`] waits for those too.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.leadership.leader.is_some() && self.epoch == self.leadership.epoch
     }
 }
 
-/// Watches a replica. Cheap to clone; outlives the node. What is not `async` never waits, neither for the service nor for
-/// the protocol or the disk.
+/// Watches a replica. Cheap to clone; outlives the node. Its synchronous methods never wait for the
+/// service, the protocol or the disk.
 #[derive(Clone)]
 pub struct ReplicaWatch(Arc<Shared>);
 
 struct Shared {
     progress: watch::Sender<Progress>,
     listeners: Mutex<Listeners>,
-    questions: Questions,
+    questions: CommitIndexRequests,
 }
 
 struct Listeners {
     now: Leadership,
     senders: Vec<mpsc::UnboundedSender<Leadership>>,
-    /// The node has ended.
+    /// The node has stopped.
     ended: bool,
 }
 
@@ -84,31 +85,31 @@ impl fmt::Debug for ReplicaWatch {
     }
 }
 
-/// Every change of leadership from some moment on, in order, none left out: first what holds at that
-/// moment. For a receiver that does not read, one small value per election is kept.
+/// A lossless, ordered stream of leadership changes that starts with the current leadership. An
+/// unread stream buffers one small value per election.
 #[derive(Debug)]
 pub struct Leaderships(mpsc::UnboundedReceiver<Leadership>);
 
 impl Leaderships {
-    /// The next; none when the node has ended. Nothing is lost when the waiting is given up.
+    /// The next change, or `None` once the node has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Leadership> {
         self.0.recv().await
     }
 }
 
 impl ReplicaWatch {
-    /// How far the node has come.
+    /// The node's current progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
         *self.0.progress.borrow()
     }
 
-    /// Every change of leadership from now on; the first is what holds now.
+    /// Subscribes to leadership changes, starting with the current leadership.
     #[must_use]
     pub fn leaderships(&self) -> Leaderships {
         let (sender, receiver) = mpsc::unbounded_channel();
         let mut listeners = lock(&self.0.listeners);
-        // The other end is here.
+        // Cannot fail: the receiver is still in scope.
         let _ = sender.send(listeners.now);
         if !listeners.ended {
             listeners.senders.push(sender);
@@ -116,11 +117,11 @@ impl ReplicaWatch {
         Leaderships(receiver)
     }
 
-    /// Waits until the group serves and the state has everything that was committed when this was called: the node asks
-    /// the leader. None when the node ends before.
+    /// Waits until the group has a leader and the state includes everything committed before this
+    /// call, as confirmed by the leader. Returns `None` if the node stops first.
     ///
-    /// A Multi-Paxos node that does not lead cannot ask. There this waits for [`Progress::is_ready`] alone, and what was
-    /// committed under the same leader while the node was down may still be missing.
+    /// A Multi-Paxos follower cannot ask the leader. It waits only for [`Progress::is_ready`], and
+    /// may still lack entries that the same leader committed while the node was down.
     pub async fn wait_until_ready(&self) -> Option<Progress> {
         let ready = self.wait_until(Progress::is_ready).await?;
         match self.0.questions.ask().await? {
@@ -132,7 +133,7 @@ impl ReplicaWatch {
         }
     }
 
-    /// Waits until the state has everything up to `index`. None when the node ends before.
+    /// Waits until all entries up to `index` are applied. Returns `None` if the node stops first.
     pub async fn wait_until_applied(&self, index: Index) -> Option<Progress> {
         self.wait_until(|progress| progress.applied >= index).await
     }
@@ -193,7 +194,7 @@ impl<S> Drop for Replica<S> {
 }
 
 impl<S: StateMachine + 'static> Replica<S> {
-    /// An empty state at `node`, and how to watch it.
+    /// Creates a replica of `machine` at `node`, and a watch on it.
     pub fn new(node: NodeId, machine: S, limits: Limits) -> (Self, ReplicaWatch) {
         let leadership = Leadership {
             epoch: Epoch::ZERO,
@@ -211,7 +212,7 @@ impl<S: StateMachine + 'static> Replica<S> {
                 senders: Vec::new(),
                 ended: false,
             }),
-            questions: Questions::default(),
+            questions: CommitIndexRequests::default(),
         }));
         let replica = Self {
             service: LogService::new(node, machine, limits),
@@ -224,8 +225,8 @@ impl<S: StateMachine + 'static> Replica<S> {
         (replica, watch)
     }
 
-    /// How many sessions the replica keeps. What is put there before it applies its first entry counts in place of its limits;
-    /// later it is what a snapshot says from which it was restored.
+    /// The maximum number of sessions. A value stored before the first entry is applied overrides
+    /// the limits. After a restore, it holds the snapshot's value.
     pub fn sessions_max(&self) -> Arc<AtomicUsize> {
         Arc::clone(&self.sessions_max)
     }

@@ -1,4 +1,4 @@
-//! Reports of the disk: a register that holds the newest one, not a queue.
+//! Completion reports from the disk. Only the newest is kept; there is no queue.
 
 use super::event_count::{EventCount, lock};
 use crate::{
@@ -13,7 +13,7 @@ use std::sync::{
 };
 use tokio::{sync::Notify, time::Instant};
 
-/// The receiving end of a disk's reports. Made before the disk is opened, because the disk takes
+/// The receiving end of a disk's completion reports. Create it before opening the disk, which takes
 /// the sending end.
 ///
 /// ```
@@ -35,22 +35,22 @@ struct Shared {
     full: AtomicBool,
     has_failed: AtomicBool,
     reclaim: AtomicBool,
-    /// The node can do nothing with the next report, and sleeps on until something else wakes it.
+    /// The node has no use for the next report, so that report does not wake it.
     can_wait: AtomicBool,
-    /// The reports for which it was not woken, and when they came.
-    unheard: Mutex<Vec<(Lsn, Instant)>>,
-    /// A replica ends, and waits for its last records.
+    /// The reports that did not wake the node, with their arrival times.
+    deferred: Mutex<Vec<(Lsn, Instant)>>,
+    /// A stopping replica waits for its last records.
     is_awaited: AtomicBool,
     awaited: Mutex<()>,
     written: Condvar,
     failure: Mutex<Option<DiskFailure>>,
     wakeups: Arc<EventCount>,
-    /// Told when the disk has become full.
+    /// Notified when the disk becomes full.
     filled: Notify,
 }
 
 impl Reports {
-    /// No report yet. Reports on other groups than `group` are ignored.
+    /// Creates an empty receiver that ignores reports about groups other than `group`.
     #[must_use]
     pub fn new(group: GroupId) -> Self {
         Self {
@@ -78,18 +78,18 @@ impl Reports {
         Lsn(self.shared.durable.load(SeqCst))
     }
 
-    /// Whether the node is woken for the next progress. Call this after `prepare_wait`, and look at [`durable`](Self::durable)
-    /// before sleeping.
+    /// Sets whether the next progress report wakes the node. Call this after `prepare_wait`, and
+    /// check [`durable`](Self::durable) before sleeping.
     pub(super) fn set_needed(&self, is_needed: bool) {
         self.shared.can_wait.store(!is_needed, SeqCst);
     }
 
-    /// The progress for which the node was not woken since this was last called, and when it was made.
-    pub(super) fn take_unheard(&self) -> Vec<(Lsn, Instant)> {
-        mem::take(&mut *lock(&self.shared.unheard))
+    /// Takes the reports that did not wake the node, with their arrival times.
+    pub(super) fn take_deferred(&self) -> Vec<(Lsn, Instant)> {
+        mem::take(&mut *lock(&self.shared.deferred))
     }
 
-    /// How often the disk has reported progress: once a sync.
+    /// The number of progress reports, one per sync.
     pub(super) fn count(&self) -> u64 {
         self.shared.count.load(SeqCst)
     }
@@ -99,7 +99,7 @@ impl Reports {
         self.shared.full.load(SeqCst)
     }
 
-    /// Waits until the disk is full; not at all while it is.
+    /// Waits until the disk is full, and returns immediately if it is.
     pub(super) async fn filled(&self) {
         loop {
             let filled = self.shared.filled.notified();
@@ -122,7 +122,7 @@ impl Reports {
 struct Sender(Reports);
 
 impl Reports {
-    /// Every record up to `lsn` is on disk.
+    /// Reports that all records up to `lsn` are durable.
     pub(super) fn progress(&self, lsn: Lsn) {
         let shared = &self.shared;
         // After a failure nothing is acknowledged, whatever the disk reports.
@@ -131,13 +131,14 @@ impl Reports {
         }
         shared.durable.fetch_max(lsn.0, SeqCst);
         shared.count.fetch_add(1, SeqCst);
-        // After the progress: a node that changes this looks at that once more before it sleeps.
+        // Read `can_wait` after publishing the progress: a node that changes the flag rechecks the
+        // progress before it sleeps.
         if !shared.can_wait.load(SeqCst) {
             shared.wakeups.notify();
         } else if !shared.wakeups.was_notified() {
-            lock(&shared.unheard).push((lsn, Instant::now()));
+            lock(&shared.deferred).push((lsn, Instant::now()));
         }
-        self.tell_awaiting();
+        self.notify_waiting_replica();
     }
 
     pub(super) fn fail(&self, failure: DiskFailure) {
@@ -145,18 +146,19 @@ impl Reports {
         lock(&shared.failure).get_or_insert(failure);
         shared.has_failed.store(true, SeqCst);
         shared.wakeups.notify();
-        self.tell_awaiting();
+        self.notify_waiting_replica();
     }
 
-    fn tell_awaiting(&self) {
+    fn notify_waiting_replica(&self) {
         if self.shared.is_awaited.load(SeqCst) {
-            // A thread that checked before this report waits by now.
+            // Taking the lock ensures that a thread that checked before this report is now waiting.
             drop(lock(&self.shared.awaited));
             self.shared.written.notify_all();
         }
     }
 
-    /// Blocks the thread until everything up to `last` is on disk, or the disk has failed or is full.
+    /// Blocks the thread until all records up to `last` are durable, or the disk has failed or is
+    /// full.
     pub(super) fn wait_until_written(&self, last: Lsn) {
         let shared = &self.shared;
         if let Some(process) = crate::platform::simulated() {
@@ -175,14 +177,14 @@ impl Reports {
     pub(super) fn set_full(&self, full: bool) -> bool {
         let before = self.shared.full.swap(full, SeqCst);
         if before != full {
-            // An idle node publishes its status for nothing else.
+            // Trigger housekeeping, without which an idle node would not publish its status.
             self.shared.reclaim.store(true, SeqCst);
         }
         if full {
             self.shared.filled.notify_waiters();
         }
         self.shared.wakeups.notify();
-        self.tell_awaiting();
+        self.notify_waiting_replica();
         before
     }
 
@@ -190,8 +192,8 @@ impl Reports {
         match full {
             true if !before => {
                 tracing::error!(
-                    "the disk is full: until there is room, this node refuses everything but the reads of a replicated log, \
-                     which another one leads unless most disks are full"
+                    "the disk is full: until there is space, this node rejects everything except reads of a replicated log, \
+                     and another node takes over as leader unless most disks are full"
                 );
             }
             false if before => tracing::warn!("the disk has room again"),
@@ -203,13 +205,13 @@ impl Reports {
         tracing::warn!("{file} is not needed any more, and cannot be deleted now: {reason}");
     }
 
-    /// The log is too long because of this group: its node looks at once, also when it is idle.
+    /// Wakes the node, even if it is idle, because this group's records keep the log too long.
     pub(super) fn ask_to_reclaim(&self) {
         self.shared.reclaim.store(true, SeqCst);
         self.shared.wakeups.notify();
     }
 
-    /// Whether that was asked since this was last called.
+    /// Takes the pending request to reclaim, if any.
     pub(super) fn take_reclaim(&self) -> bool {
         self.shared.reclaim.load(SeqCst) && self.shared.reclaim.swap(false, SeqCst)
     }

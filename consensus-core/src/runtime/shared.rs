@@ -9,11 +9,12 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-/// A [`StateMachine`] that the node's own process can read at any time, also while no leader has a majority. Start the node with a
-/// clone, and [`look`](Self::look) into the other.
+/// A [`StateMachine`] that the node's process can read at any time, even without a leader. Start
+/// the node with one clone, and read through another with [`look`](Self::look).
 ///
-/// **What it shows may be old**, without a limit: a node that is cut off learns of no later command. Read so only what may be
-/// old, such as the addresses of services. Other reads are queries: see [`StateMachine::is_read`].
+/// **Reads may be arbitrarily stale**, because a partitioned node learns of no new commands. Use
+/// this only for data that may be stale, such as service addresses. Use queries for all other
+/// reads: see [`StateMachine::is_read`].
 ///
 /// ```
 /// use consensus_core::{Index, StateMachine, runtime::Shared};
@@ -40,11 +41,12 @@ use std::sync::{
 /// assert_eq!(state.look(|total| total.0), 5);
 /// ```
 ///
-/// Make a new one for each start of a node: a state in memory begins empty. A node takes it if the state is `Send` and `Sync`.
+/// Create a new one for each start of a node, because an in-memory state must start empty. A node
+/// requires the state to be `Send` and `Sync`.
 #[derive(Default)]
 pub struct Shared<S> {
     state: Arc<RwLock<S>>,
-    /// The state has refused a snapshot, of which it may hold a part. Written under the lock.
+    /// The state rejected a snapshot, and may hold part of it. Written under the lock.
     is_half_restored: Arc<AtomicBool>,
 }
 
@@ -57,12 +59,12 @@ impl<S> Shared<S> {
         }
     }
 
-    /// Reads the state as this node has it, between two commands. Be quick: the node carries out no command meanwhile. Do not
-    /// call this inside of `read`, which may wait for ever.
+    /// Reads this node's state between two commands. The node applies no commands meanwhile, so
+    /// keep `read` short. A nested call from `read` may deadlock.
     ///
     /// # Panics
-    /// When a command or a snapshot has made the state machine panic, or it has refused a snapshot. Its node has ended, and the state
-    /// may be half changed.
+    /// If the state machine panicked in a command or snapshot, or rejected a snapshot. Its node has
+    /// then stopped, and the state may be inconsistent.
     pub fn look<T>(&self, read: impl FnOnce(&S) -> T) -> T {
         let state = self.state.read().ok();
         let Some(state) = state.filter(|_| !self.is_half_restored.load(Relaxed)) else {
@@ -71,7 +73,7 @@ impl<S> Shared<S> {
         read(&state)
     }
 
-    // For the node, which ends by itself when its state machine panics.
+    // Ignores poisoning, because the node stops when its state machine panics.
     fn state(&self) -> RwLockReadGuard<'_, S> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -164,7 +166,7 @@ mod tests {
     use super::*;
     use crate::apps::kv::store::KeyValue;
 
-    /// The store has emptied itself by then, and was shown as one without keys.
+    /// Regression: the store has cleared itself by then, and appeared to have no keys.
     #[test]
     #[should_panic(expected = "half changed")]
     fn a_state_that_has_refused_a_snapshot_is_not_shown() {

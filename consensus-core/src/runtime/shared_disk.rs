@@ -1,4 +1,4 @@
-//! One disk for the replicas of many groups: what they write at the same time shares one write and one sync.
+//! One disk for the replicas of many groups. Concurrent appends share one write and one sync.
 
 use super::{event_count::lock, reports::Reports};
 use crate::{
@@ -17,12 +17,12 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
-/// A group waits for its own records alone, until so many bytes of all groups wait: then every group takes no more
-/// from its peers, for the memory is shared.
+/// Limit on the unwritten bytes of all groups together. Below it, backpressure is per group. Above
+/// it, every group stops reading from its peers, because memory is shared.
 const WAITING_MAX: usize = 512 << 20;
 
-/// Passes the reports of one disk on to the [`Reports`] of each group. Made before the disk is opened, because the
-/// disk takes the sending end.
+/// Dispatches one disk's reports to the [`Reports`] of each group. Create it before opening the
+/// disk, which takes the sending end.
 #[derive(Clone, Debug, Default)]
 pub struct SharedReports(Arc<Groups>);
 
@@ -30,7 +30,7 @@ pub struct SharedReports(Arc<Groups>);
 struct Groups {
     reports: RwLock<BTreeMap<GroupId, Reports>>,
     state: Mutex<State>,
-    /// The groups whose replica has ended while the disk was full, before its last record was written: that record.
+    /// The last record of each replica that stopped on a full disk before that record was written.
     unwritten: Mutex<BTreeMap<GroupId, Lsn>>,
 }
 
@@ -44,12 +44,12 @@ impl SharedReports {
     /// The sending end, for the disk.
     #[must_use]
     pub fn completion(&self) -> impl Completion + use<> {
-        Spread(Arc::clone(&self.0))
+        SharedCompletion(Arc::clone(&self.0))
     }
 
     fn enter(&self, group: GroupId) -> Reports {
         let reports = Reports::new(group);
-        // Under the lock: what the disk reports meanwhile reaches the new one too.
+        // Hold the lock, so that the new group misses no concurrent report.
         let state = lock(&self.0.state);
         if let Some(failure) = &state.failure {
             reports.fail(failure.clone());
@@ -83,16 +83,17 @@ impl Groups {
     }
 }
 
-struct Spread(Arc<Groups>);
+struct SharedCompletion(Arc<Groups>);
 
-impl Completion for Spread {
+impl Completion for SharedCompletion {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         let groups = self.0.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner);
         if let Some(reports) = groups.get(&group) {
             reports.progress(lsn);
         }
-        // After the progress: a handle that is being dropped has seen that, or its mark is here.
+        // After publishing the progress: a handle that is being dropped has either seen it or left
+        // its entry here.
         let mut unwritten = lock(&self.0.unwritten);
         if unwritten.get(&group).is_some_and(|last| *last <= lsn) {
             unwritten.remove(&group);
@@ -120,7 +121,7 @@ impl Completion for Spread {
     }
 }
 
-/// One disk, of which each group has a handle. It is closed when the last handle and this are dropped.
+/// A disk with one handle per group. It is closed when this value and all handles are dropped.
 ///
 /// ```
 /// use consensus_core::{
@@ -143,9 +144,9 @@ pub struct SharedDisk {
 struct Common {
     disk: Mutex<Box<dyn Disk>>,
     keeps: bool,
-    /// Bytes of all groups that are not on disk.
+    /// Bytes of all groups that are not durable yet.
     waiting: AtomicUsize,
-    /// The newest record of each group whose replica has ended.
+    /// The last LSN of each group whose replica has stopped.
     lasts: Mutex<BTreeMap<GroupId, Lsn>>,
 }
 
@@ -172,8 +173,8 @@ impl SharedDisk {
         }
     }
 
-    /// The handle of one group, and the reports on its records. Dropping the handle waits until everything that
-    /// was handed over is on disk.
+    /// Returns a group's handle and the reports on its records. Dropping the handle waits until all
+    /// submitted records are durable.
     ///
     /// # Panics
     /// While another handle of the group is in use.
@@ -191,38 +192,37 @@ impl SharedDisk {
         (Box::new(handle), reports)
     }
 
-    /// The newest record that a replica of `group` has written since the disk was opened, once it has ended. None
-    /// when none was written.
+    /// The last LSN that a stopped replica of `group` submitted since the disk was opened, if any.
     #[must_use]
     pub fn last(&self, group: GroupId) -> Option<Lsn> {
         lock(&self.common.lasts).get(&group).copied()
     }
 
-    /// Whether everything that the last replica of `group` handed over is on disk. When it ended on a full disk, that may
-    /// have to wait for room, and a crash may lose it: numbers of records are used again then.
+    /// Whether all records of the last replica of `group` are durable. If it stopped on a full
+    /// disk, they may still wait for space. A crash may then lose them, and their LSNs are reused.
     #[must_use]
     pub fn is_written(&self, group: GroupId) -> bool {
         !lock(&self.reports.0.unwritten).contains_key(&group)
     }
 
-    /// Records of `group` before `before` will not be asked for again. For a group that has no replica here.
+    /// Releases the records of `group` before `before`. For a group without a running replica.
     pub fn release(&self, group: GroupId, before: Lsn) {
         lock(&self.common.disk).release(group, before);
     }
 
-    /// Whether the log is too long because of records of `group`. A replica is asked for them by
-    /// [`reclaim`](Self::reclaim). Without one nothing else shortens the log: call [`write_anew`](Self::write_anew).
+    /// Whether records of `group` keep the log too long. [`reclaim`](Self::reclaim) asks a running
+    /// replica to release them. For a group without one, call [`write_anew`](Self::write_anew).
     #[must_use]
     pub fn is_held_by(&self, group: GroupId) -> bool {
         lock(&self.common.disk).reclaim(group).is_some()
     }
 
-    /// Writes the records of a group that has no replica here once more, so that the old parts of the log can go.
-    /// `records` are all that were not released, and `last` is the newest that the group has ever written. Waits for the
-    /// disk.
+    /// Rewrites the records of a group without a running replica, so that old log segments can be
+    /// deleted. `records` are all its unreleased records, and `last` is the highest LSN that it has
+    /// ever written. Waits for the disk.
     ///
-    /// Returns the number of the last of them, which begin after `last`. None, and nothing is written, where there are no
-    /// records or the disk keeps none.
+    /// Returns the LSN of the last copy; the copies start after `last`. Returns `None` and writes
+    /// nothing if there are no records or the disk does not persist them.
     ///
     /// # Panics
     /// While a handle of the group is in use.
@@ -239,14 +239,14 @@ impl SharedDisk {
         handle.write_anew(append).then_some(last)
     }
 
-    /// Bytes that the whole log takes, about; none where that is not known.
+    /// The approximate size of the whole log in bytes, if known.
     #[must_use]
     pub fn length(&self) -> Option<u64> {
         lock(&self.common.disk).length()
     }
 
-    /// Has every group that keeps the log too long write anew what it needs, idle ones too. Call it now and then: a
-    /// replica that has nothing to do does not ask by itself.
+    /// Asks every group that keeps the log too long to rewrite the records that it still needs.
+    /// Call this periodically, because an idle replica does not check by itself.
     pub fn reclaim(&self) {
         let groups = self.reports.0.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner).clone();
@@ -263,13 +263,13 @@ impl SharedDisk {
         lock(&self.common.disk).reader()
     }
 
-    /// Whether the disk is full, so that all groups wait for room.
+    /// Whether the disk is full, so that all groups wait for space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         lock(&self.reports.0.state).is_full
     }
 
-    /// How often the disk has synced; none where it does not count that.
+    /// The number of syncs, if the disk counts them.
     #[must_use]
     pub fn syncs(&self) -> Option<u64> {
         lock(&self.common.disk).syncs()
@@ -278,16 +278,16 @@ impl SharedDisk {
 
 struct GroupDisk {
     group: GroupId,
-    /// None once it is dropped.
+    /// `None` only during `drop`.
     common: Option<Arc<Common>>,
     reports: Reports,
     shared: SharedReports,
     unwritten: RefCell<Unwritten>,
-    /// The newest record handed over.
+    /// The last submitted record.
     last: Lsn,
 }
 
-/// Batches that are not on disk.
+/// Batches that are not durable yet.
 #[derive(Default)]
 struct Unwritten {
     batches: VecDeque<(Lsn, usize)>,
@@ -295,7 +295,7 @@ struct Unwritten {
 }
 
 impl Unwritten {
-    /// Forgets what is on disk up to `durable`; how many bytes that was.
+    /// Removes the batches up to `durable`, and returns their size in bytes.
     fn forget(&mut self, durable: Lsn) -> usize {
         let mut written = 0;
         while let Some((_, bytes)) = self.batches.pop_front_if(|(last, _)| *last <= durable) {
@@ -319,12 +319,13 @@ impl GroupDisk {
         self.common().waiting.fetch_add(bytes, SeqCst);
     }
 
-    /// So many bytes wait no more. Returns how many of all groups still do.
+    /// Subtracts `bytes` from the backlog of all groups, and returns the remainder.
     fn settle(&self, bytes: usize) -> usize {
         let before = self.common().waiting.fetch_sub(bytes, SeqCst);
         let left = before - bytes;
         if before > WAITING_MAX && left <= WAITING_MAX {
-            // The disk has nothing to tell a group without records of its own, which has read nothing meanwhile.
+            // Wake all groups: one without pending records stopped reading, and gets no report from
+            // the disk.
             self.shared.0.all(|reports| reports.wakeups().notify());
         }
         left
@@ -419,7 +420,7 @@ impl Drop for GroupDisk {
                 false => unwritten.remove(&self.group),
             };
         }
-        // The last handle closes the disk, whose last reports are still for this group.
+        // The last handle closes the disk, whose final reports must still reach this group.
         self.common.take();
         self.shared.leave(self.group);
     }

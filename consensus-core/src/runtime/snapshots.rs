@@ -169,7 +169,7 @@ impl Snapshots {
 /// names the current snapshot must be durable, and the service must have handled all earlier
 /// events, because one of them may make it restore an older snapshot.
 #[derive(Debug, Default)]
-pub(super) struct Resting {
+pub(super) struct SnapshotDependency {
     on: Option<SnapshotId>,
     /// The node's position when the snapshot was first seen. The snapshot's record and all earlier
     /// events are at or before it.
@@ -184,7 +184,7 @@ pub(super) struct Reached {
     pub(super) events: u64,
 }
 
-impl Resting {
+impl SnapshotDependency {
     /// `on` is the protocol's current snapshot, and `last` its current position. `done` is the
     /// position that is durable and that the service has handled. Returns the snapshot, once, when
     /// older ones may be deleted.
@@ -222,28 +222,28 @@ mod tests {
             record: Lsn(record),
             events,
         };
-        let mut resting = Resting::default();
+        let mut snapshot_dependency = SnapshotDependency::default();
         let id = Some(SnapshotId(7));
-        assert_eq!(resting.look(None, at(3, 0), at(3, 0)), None);
-        assert_eq!(resting.look(id, at(5, 2), at(4, 2)), None);
-        assert_eq!(resting.look(id, at(9, 4), at(5, 1)), None);
-        assert!(resting.is_waiting());
-        assert_eq!(resting.look(id, at(9, 4), at(5, 2)), id);
-        assert_eq!(resting.look(id, at(9, 4), at(9, 4)), None);
-        assert!(!resting.is_waiting());
+        assert_eq!(snapshot_dependency.look(None, at(3, 0), at(3, 0)), None);
+        assert_eq!(snapshot_dependency.look(id, at(5, 2), at(4, 2)), None);
+        assert_eq!(snapshot_dependency.look(id, at(9, 4), at(5, 1)), None);
+        assert!(snapshot_dependency.is_waiting());
+        assert_eq!(snapshot_dependency.look(id, at(9, 4), at(5, 2)), id);
+        assert_eq!(snapshot_dependency.look(id, at(9, 4), at(9, 4)), None);
+        assert!(!snapshot_dependency.is_waiting());
     }
 
     /// The service is always two events behind, and each next snapshot exists before it has caught
     /// up.
     #[test]
     fn old_snapshots_go_while_the_service_lags() {
-        let mut resting = Resting::default();
+        let mut snapshot_dependency = SnapshotDependency::default();
         let told = (1..=10).filter_map(|at| {
             let reached = |events| Reached {
                 record: Lsn(at),
                 events,
             };
-            resting.look(Some(SnapshotId(at.into())), reached(at + 2), reached(at))
+            snapshot_dependency.look(Some(SnapshotId(at.into())), reached(at + 2), reached(at))
         });
         assert_eq!(told.count(), 3);
     }

@@ -22,7 +22,7 @@ mod one_node;
 mod restore;
 mod slow_service;
 
-/// Waits in real time: a test's own clock stands still while a thread works.
+/// Waits in real time, because the paused clock does not advance while a thread works.
 async fn until(what: &str, holds: impl Fn() -> bool) {
     let since = std::time::Instant::now();
     while !holds() {
@@ -105,7 +105,7 @@ async fn every_call_is_answered_on_several_threads() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_messages_are_sent_again() {
-    // An inbox of two messages a lane loses most of what fifty calls at once send.
+    // An inbox with two messages per lane drops most messages of fifty concurrent calls.
     let nodes = three(&Options {
         inbox_messages: 2,
         ..Options::default()
@@ -136,7 +136,7 @@ async fn a_full_queue_answers_busy() {
     assert_eq!(nodes[0].counts().refused_busy, 1);
 }
 
-/// Otherwise callers that try again as soon as there is room keep the only thread from the node.
+/// Otherwise callers that retry immediately would starve the node on a single thread.
 #[tokio::test(start_paused = true)]
 async fn a_refused_caller_waits_for_room_until_the_queue_is_emptied() {
     let nodes = three(&Options {
@@ -188,7 +188,7 @@ async fn more_open_calls_than_allowed_answer_busy() {
     assert_eq!(first.await, Answer::Done(body("a")));
 }
 
-/// A service on a thread of its own counts a moment after it has answered.
+/// A service on its own thread updates the counter shortly after it responds.
 async fn until_open(node: &Running<Toy>, calls: u64) {
     let are_open = || node.counts().calls_open == calls;
     until("the open calls are counted", are_open).await;
@@ -206,7 +206,8 @@ async fn a_dropped_reply_abandons_the_call() {
         assert_eq!(call(&nodes[0], "after").await, Answer::Done(body("after")));
         until_open(&nodes[0], 0).await;
     }
-    // A call dropped before the service has seen it never gets there. A service on a thread of its own may see it.
+    // A call that is dropped before the service sees it never arrives. A service on its own thread
+    // may already have seen it.
     let nodes = three(&Options::default());
     drop(call(&nodes[0], "panic"));
     assert_eq!(call(&nodes[0], "after").await, Answer::Done(body("after")));
@@ -248,7 +249,7 @@ async fn shutdown_waits_for_open_calls_and_then_says_unknown() {
         }
         let node = nodes.remove(0);
         let open = call(&node, "no majority is left");
-        // One that the service has not seen is refused.
+        // Wait until the call is open, because a queued call would be rejected.
         until_open(&node, 1).await;
         let handle = node.handle().clone();
         let stopped = tokio::spawn(node.shutdown());
@@ -278,7 +279,7 @@ async fn a_service_that_blocks_on_its_own_task_does_not_delay_agreement() {
     a_blocked_service_does_not_delay_agreement().await;
 }
 
-/// As on a machine with one processor.
+/// Like a machine with one CPU.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_service_that_blocks_does_not_delay_agreement_on_one_thread() {
     a_blocked_service_does_not_delay_agreement().await;
@@ -297,7 +298,7 @@ async fn a_blocked_service_does_not_delay_agreement() {
     let blocked = call(&nodes[0], "block");
     until("it is called", || nodes[0].counts().calls > 0).await;
     assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
-    // Operators see that it hangs. A node to which nothing comes publishes nothing.
+    // Operators can see the hang. Keep calling, because an idle node publishes no status.
     while nodes[0].counts().service_busy_ns == 0 {
         assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
     }
@@ -321,7 +322,7 @@ async fn a_service_that_does_not_return_keeps_no_node_from_its_end() {
     let mut blocked = Box::pin(call(&node, "block"));
     until("it is called", || node.counts().calls > 0).await;
     let stopped = tokio::spawn(node.shutdown());
-    // The clock of a test does not move by itself while a thread works.
+    // The paused clock does not advance by itself while a thread works.
     for _ in 0..60 {
         tokio::time::advance(Duration::from_secs(1)).await;
     }

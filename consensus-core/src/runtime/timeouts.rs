@@ -26,7 +26,7 @@ const SHORTENS_AFTER: Duration = Duration::from_secs(10);
 pub enum TimeoutsError {
     /// The protocol depends on its timeouts, or has none that can be changed. Restart the node with
     /// the new values.
-    #[error("{0} cannot change its time-outs while it runs: restart the node")]
+    #[error("{0} cannot change its timeouts while it runs: restart the node")]
     Fixed(&'static str),
     /// The options are invalid for this protocol. Correct them.
     #[error("{0}")]
@@ -59,33 +59,34 @@ pub enum Leases {
 
 /// The operator's handle for changing a node's timeouts.
 #[derive(Debug)]
-pub(super) struct Retiming {
+pub(super) struct TimeoutUpdater {
     node: NodeId,
     founders: Members,
     wanted: Option<watch::Sender<Timeouts>>,
 }
 
-impl Retiming {
+impl TimeoutUpdater {
     /// Creates the handle for a node that starts with `options`. Also returns the driver's side,
     /// unless the protocol's timeouts must not be adjusted.
     pub(super) fn new<A: Algorithm>(
         options: &A::Options,
         founders: Members,
         node: NodeId,
-    ) -> (Self, Option<Pace>) {
+    ) -> (Self, Option<ConfiguredTimeouts>) {
         let timeouts = A::timeouts(options);
         let sender = timeouts.map(watch::Sender::new);
         let pace = timeouts.zip(sender.as_ref());
-        let pace = pace.map(|(timeouts, sender)| Pace::new(timeouts, sender.subscribe()));
+        let pace =
+            pace.map(|(timeouts, sender)| ConfiguredTimeouts::new(timeouts, sender.subscribe()));
         // In other contracts, timeouts matter for safety: three-phase commit requires them to be
         // equal on all nodes.
         let may_change = A::CONTRACT == Contract::ReplicatedLog;
-        let retiming = Self {
+        let timeout_updater = Self {
             node,
             founders,
             wanted: sender.filter(|_| may_change),
         };
-        (retiming, pace)
+        (timeout_updater, pace)
     }
 
     pub(super) fn set<A: Algorithm>(
@@ -121,7 +122,7 @@ impl Retiming {
 
 /// The driver's side: the factors by which it scales the delays that the protocol requests.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct ConfiguredTimeouts {
     /// The timeout with which the protocol was started.
     started: Duration,
     wanted: watch::Receiver<Timeouts>,
@@ -133,7 +134,7 @@ pub(super) struct Pace {
     periods: f64,
 }
 
-impl Pace {
+impl ConfiguredTimeouts {
     pub(super) const fn new(started: Timeouts, wanted: watch::Receiver<Timeouts>) -> Self {
         Self {
             started: started.value(),
@@ -199,9 +200,9 @@ mod tests {
         Timeouts::fixed("election_timeout", ms(to), ms(to / 3))
     }
 
-    fn running(started: u64) -> (watch::Sender<Timeouts>, Pace) {
+    fn running(started: u64) -> (watch::Sender<Timeouts>, ConfiguredTimeouts) {
         let sender = watch::Sender::new(set(started));
-        let pace = Pace::new(set(started), sender.subscribe());
+        let pace = ConfiguredTimeouts::new(set(started), sender.subscribe());
         (sender, pace)
     }
 

@@ -1,5 +1,5 @@
-//! A toy protocol, the smallest that uses everything a driver offers: a number is stored once a
-//! majority of disks hold it. And a service on it that answers a call with its own body.
+//! The smallest protocol that uses every feature of a driver: a number is stored once it is durable
+//! on a majority. Its service echoes each call's body.
 
 use crate::{
     Algorithm, Boot, Contract, Early, Effects, Input, Invariants, Lsn, Members, NodeId, Protocol,
@@ -64,7 +64,7 @@ impl Toy {
 
     fn ask(&self, number: u64, effects: &mut Effects<Self>) {
         for to in self.members.others(self.node) {
-            // They need not wait for this node's disk: it promises nothing.
+            // These messages promise nothing, so they need not wait for this node's disk.
             let why = Early::Authority(Lsn::ZERO);
             effects.send_early(to, Message::Store { number }, why);
         }
@@ -181,11 +181,16 @@ impl Algorithm for Toy {
     }
 }
 
-/// What a service that was asked to block waits for.
+/// The lock on which a service blocks when asked to.
 pub(super) type Door = Arc<Mutex<()>>;
 
-/// Answers `panic` by a panic, refuses `busy`, which only reads, blocks its thread on `block` while the door is locked,
-/// answers `later` after a second, and everything else when it is stored. Once `wait` is stored, it blocks as on `block`.
+/// Echoes a call's body once it is stored, with these exceptions:
+///
+/// - `panic` panics;
+/// - `busy` is read-only and is rejected;
+/// - `block` blocks the thread while the door is locked;
+/// - `wait` blocks like `block`, but after it is stored;
+/// - `later` gets its response after a second.
 #[derive(Default)]
 pub(super) struct Echo {
     door: Door,

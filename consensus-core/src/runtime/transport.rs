@@ -4,27 +4,27 @@ use crate::NodeId;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// Sends to peers. Lossy and never waiting: a full queue drops its oldest message, a peer that
-/// cannot be reached loses all of them; protocols repeat what matters. But it carries a message that holds
-/// the largest command a client may send: one that is always lost holds up all commands after it.
+/// Sends messages to peers. Lossy and non-blocking: a full queue drops its oldest message, messages
+/// to an unreachable peer are dropped, and protocols retransmit as needed. It must be able to
+/// deliver a message with the largest command that a client may send, because a command that is
+/// always lost blocks all later ones.
 ///
-/// Order holds between two messages of one [`Class`](crate::Class) to one peer, while its connection
-/// lasts, and nowhere else.
+/// Messages are ordered only within one [`Class`](crate::Class), peer and connection.
 pub trait Transport<M>: Send + 'static {
     /// Queues `message` for `to`.
     fn send(&mut self, to: NodeId, message: M);
 
-    /// Ends a batch: what is queued goes out, one write a peer and class.
+    /// Ends a batch: sends the queued messages, with one write per peer and class.
     fn flush(&mut self);
 
-    /// Whether tasks of the node's runtime have yet to carry what was flushed: they get their turn before
-    /// the node goes on to things that can wait. Default false.
+    /// Whether other tasks on the node's runtime still have to send the flushed messages. If so,
+    /// the node yields to them before less urgent work. Default false.
     fn is_carried(&self) -> bool {
         false
     }
 
-    /// How long a packet takes to each connected peer and back, smoothed over the last few. Time-outs
-    /// follow it; where it is not known, the default, they stay as they are. Asked ten times a second.
+    /// The smoothed round-trip time to each connected peer, to which timeouts adapt. The default
+    /// reports none, which leaves timeouts unchanged. Called ten times per second.
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         Vec::new()
     }

@@ -1,18 +1,19 @@
-//! Keeps one of tokio's threads free of services: heartbeats and connections need it while all services work.
+//! Keeps one tokio worker thread free of services, so that heartbeats and connections progress
+//! while all services are busy.
 
 use super::event_count::lock;
 use alloc::vec::Vec;
 use std::sync::Mutex;
 use tokio::runtime::{Handle, Id};
 
-/// The runtimes of all services that work on tokio's own threads, once for each service.
+/// The runtime of each service that runs on tokio's worker threads.
 static SERVICES: Mutex<Vec<Id>> = Mutex::new(Vec::new());
 
-/// A service that works on the threads of its runtime, until this is dropped.
-pub(super) struct OnWorker(Id);
+/// A service's permit to run on its runtime's worker threads. Released on drop.
+pub(super) struct WorkerPermit(Id);
 
-impl OnWorker {
-    /// None when no thread would be left to other tasks while all these services work.
+impl WorkerPermit {
+    /// Returns `None` if services could then occupy all worker threads.
     pub(super) fn enter() -> Option<Self> {
         let runtime = Handle::current();
         let (id, threads) = (runtime.id(), runtime.metrics().num_workers());
@@ -26,7 +27,7 @@ impl OnWorker {
     }
 }
 
-impl Drop for OnWorker {
+impl Drop for WorkerPermit {
     fn drop(&mut self) {
         let mut services = lock(&SERVICES);
         if let Some(own) = services.iter().position(|id| *id == self.0) {

@@ -1,5 +1,5 @@
-//! Group management by an operator through the leader: membership changes and leadership transfers. Also the
-//! membership as a service knows it.
+//! An operator's membership changes and leadership transfers, executed at the leader. Also tracks
+//! the membership for a service.
 
 use super::{Answer, CallId, Outbox, Refusal};
 use crate::{
@@ -13,22 +13,23 @@ use bytes::Bytes;
 /// An operator's request to a group, sent to the node that leads it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Manage {
-    /// Change the membership, all changes at once. Done when the change is committed, no older membership
-    /// takes part in decisions any more, and enough of the new members have all that was decided before; the answer is
-    /// the index of the log entry with the new membership.
+    /// Change the membership atomically. Completes when the change is committed, no older
+    /// membership takes part in decisions, and enough of the new members have all earlier entries.
+    /// The result is the index of the membership entry.
     Change(Vec<MemberChange>),
-    /// Transfer leadership to this voter or, without one, to the most advanced follower. Done when the new
-    /// leader is known, at once if the target leads already; the answer is the leader.
+    /// Transfer leadership to this voter, or else to the most up-to-date follower. Completes when
+    /// the new leader is known, or immediately if the target already leads. The result is the
+    /// leader.
     Transfer(Option<NodeId>),
 }
 
 impl Manage {
-    /// The answer to a transfer: the leader.
+    /// Encodes the result of a transfer.
     pub(crate) fn led_by(leader: NodeId) -> Bytes {
         done(leader)
     }
 
-    /// The answer to a change: its entry.
+    /// Encodes the result of a membership change.
     pub(crate) fn changed_by(entry: Index) -> Bytes {
         done(entry)
     }
@@ -41,13 +42,13 @@ pub struct Group {
     pub index: Index,
     /// All members.
     pub members: Membership,
-    /// That entry is committed, and no older membership takes part in decisions any more. Until then the
-    /// nodes of the membership before may still be needed.
+    /// The entry is committed, and no older membership takes part in decisions. Until then, the
+    /// previous membership's nodes may still be needed.
     pub is_settled: bool,
 }
 
 impl Group {
-    /// A member, voting or not. Outgoing voters of a joint change that is under way do not count.
+    /// Finds a voter or a learner. Ignores the outgoing voters of a joint membership.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         let all = self.members.voters.iter().chain(&self.members.learners);
@@ -61,7 +62,7 @@ impl Group {
         voters.any(|member| member.node == node)
     }
 
-    /// Whether the membership shows the effect of `change`.
+    /// Whether the membership reflects `change`.
     pub(crate) fn shows(&self, change: &MemberChange) -> bool {
         match change {
             MemberChange::AddLearner(member) => self.member(member.node) == Some(member),
@@ -76,7 +77,7 @@ impl Group {
     }
 }
 
-/// A request that is not answered yet.
+/// An operator's pending request.
 #[derive(Debug)]
 struct Pending {
     id: CallId,
@@ -86,7 +87,7 @@ struct Pending {
     since: Index,
 }
 
-/// Carries out an operator's requests, one at a time, and keeps the known membership.
+/// Executes an operator's requests one at a time, and tracks the membership.
 #[derive(Debug, Default)]
 pub(super) struct Manager {
     group: Group,
@@ -94,7 +95,7 @@ pub(super) struct Manager {
 }
 
 impl Manager {
-    /// Whether applying an entry needs no look at the membership.
+    /// Whether the membership is settled, so that applying an entry need not check it.
     #[inline]
     pub(super) const fn is_settled(&self) -> bool {
         self.group.is_settled
@@ -162,8 +163,8 @@ impl Manager {
         }
     }
 
-    /// Whether `me` votes no more by the change that is pending, which is committed. A leader that removes or demotes
-    /// itself steps down before the others have everything that its answer promises.
+    /// Whether the pending change is committed and has removed the vote of `me`. Such a leader
+    /// steps down before the other nodes have all the entries that its response promises.
     fn has_lost_vote(&self, me: NodeId, applied: Index) -> bool {
         let group = &self.group;
         let is_committed = |since| group.index > since && applied >= group.index;
@@ -171,7 +172,7 @@ impl Manager {
         pending.any(|pending| is_committed(pending.since)) && !group.is_voter(me)
     }
 
-    /// `me`, which has applied everything up to `applied`, learns that `leader` leads.
+    /// Handles a leader change at node `me`, which has applied the entries up to `applied`.
     pub(super) fn led<P: Protocol>(
         &mut self,
         leader: Option<NodeId>,
@@ -199,7 +200,8 @@ impl Manager {
         self.pending = None;
     }
 
-    /// The protocol rejected a request. False when `token` belongs to another kind of request.
+    /// Handles a rejection by the protocol. Returns false if `token` belongs to another kind of
+    /// request.
     pub(super) fn rejected<P: Protocol>(
         &mut self,
         token: Token,
@@ -221,7 +223,7 @@ impl Manager {
         true
     }
 
-    /// The operator no longer waits. The request may be carried out all the same.
+    /// Forgets a request for which the operator no longer waits. It may still be executed.
     pub(super) fn abandon(&mut self, id: CallId) {
         self.pending.take_if(|pending| pending.id == id);
     }

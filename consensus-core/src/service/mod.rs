@@ -76,10 +76,10 @@ pub enum Answer {
 #[non_exhaustive]
 pub enum Refusal {
     /// This node is not the leader. Retry on the leader, which is given if it is known.
-    #[error("this node does not lead; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} does")))]
+    #[error("this node is not the leader; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} is")))]
     NotLeader(Option<NodeId>),
     /// A bounded queue is full. Retry later.
-    #[error("too much is under way; try again later")]
+    #[error("too many requests in flight; retry later")]
     Busy,
     /// The disk is full. Retry when space has been freed.
     #[error("the disk is full")]
@@ -102,20 +102,20 @@ pub enum Refusal {
     #[error("the session has expired")]
     SessionExpired,
     /// Another membership change or leadership transfer is in progress. Retry when it has finished.
-    #[error("another change is under way; try again when it is through")]
+    #[error("another change is in progress; retry when it has completed")]
     ChangePending,
     /// A learner cannot become a voter before it has caught up. Retry later.
     #[error("node {0} does not answer, or has not caught up yet")]
     TooFarBehind(NodeId),
     /// The change is invalid, such as removing the last voter or a node that is not a member. Do
     /// not retry.
-    #[error("the group cannot be changed like that")]
+    #[error("the change is not valid for the current membership")]
     Impossible,
     /// Leadership was not transferred, and the leader has resumed serving.
-    #[error("leadership was not handed over")]
+    #[error("the leadership transfer failed")]
     TransferFailed,
     /// This service has no membership or leadership to manage. Do not retry.
-    #[error("nothing of the kind can be managed here")]
+    #[error("this node does not support that management request")]
     Unmanaged,
 }
 

@@ -236,7 +236,7 @@ impl RegisterService {
         let Some((newest, value)) = self.cache.newest(key) else {
             return self.read(key, alloc::vec![job], sink);
         };
-        if Envelope::carries_out(value, (job.identity, job.kind.value())) {
+        if Envelope::executes(value, (job.identity, job.kind.value())) {
             // An earlier attempt by the client wrote this value through another node. Read to check
             // that it is still the newest.
             return self.read(key, alloc::vec![job], sink);
@@ -407,7 +407,7 @@ impl RegisterService {
             return;
         };
         for job in running.jobs {
-            if Envelope::carries_out(&value, (job.identity, job.kind.value())) {
+            if Envelope::executes(&value, (job.identity, job.kind.value())) {
                 self.written(job.id, instance.version, sink);
                 continue;
             }
@@ -469,7 +469,7 @@ impl RegisterService {
             }
             Kind::Put { value: own } => {
                 self.cache.learn(key, version, value);
-                if Envelope::carries_out(value, (job.identity, own)) {
+                if Envelope::executes(value, (job.identity, own)) {
                     return self.written(job.id, version, sink);
                 }
                 self.put(key, job, sink);

@@ -41,7 +41,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         node: NodeId,
         boot: Boot,
     ) -> StoreService {
-        // Options that do not fit are reported with the configuration.
+        // Invalid options are reported by `config`.
         let placement = options.placement(members, node).ok();
         let service =
             StoreService::new(options.shards, options.store, boot).managing(placement, node);
@@ -103,7 +103,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         })
     }
 
-    /// With fewer replicas than machines, some may have none.
+    /// With fewer replicas than machines, a machine may hold no replica.
     fn elects_leader(config: &Config<G, C>) -> bool {
         !config.hosts.is_empty()
     }
@@ -150,7 +150,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         }
     }
 
-    /// Every shard needs a majority of its replicas, and shards are on different machines.
+    /// Every shard needs a majority of its replicas, and the shards are on different machines.
     fn needed(options: &Options<G, C>, members: &Members) -> usize {
         let replicas = options.replicas.unwrap_or(members.count());
         members.count() + majority(replicas) - replicas
@@ -181,7 +181,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         format!("{:?}", self.look_inside(Described::new, Described::new))
     }
 
-    /// Those of the shards that are hosted here.
+    /// The unresolved transactions of the shards that are hosted here.
     fn unresolved(&self) -> Option<Unresolved> {
         let hosts = self.shards.values();
         let nodes = hosts.filter_map(|host| host.protocol.hosted_node()?.unresolved());
@@ -193,7 +193,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         replicas.find_map(Algorithm::warning)
     }
 
-    /// The machine that hosts the first shard: with several shards, none decides for all. None if one of them has no host.
+    /// The host of the first shard, since there is no overall leader. `None` if any local shard has
+    /// no known leader.
     fn leader(&self) -> Option<NodeId> {
         let mut leaders = self.shards.values().map(|shard| shard.protocol.leader);
         let first = leaders.next()?;

@@ -13,29 +13,29 @@ use crate::{
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 
-/// Options that hold for a whole cluster.
+/// Cluster-wide options.
 pub struct Options<G: LogAlgorithm, C: CommitAlgorithm> {
-    /// How many shards there are, from 1 to 64. Fixed when the cluster is founded: it decides which shard has
-    /// which key. Default: 3.
+    /// The number of shards, from 1 to 64. Fixed at bootstrap, because it determines each key's
+    /// shard. Default: 3.
     pub shards: u16,
-    /// How many machines hold a replica of each shard; at least 1. Shard 1 is on the first machines, shard 2
-    /// begins with the second one, and so on. Default: none, which means all machines.
+    /// The number of replicas per shard; at least 1. Shard 1 is on the first machines, shard 2
+    /// starts at the second machine, and so on. Default: `None`, which means all machines.
     pub replicas: Option<usize>,
     /// The options of every group.
     pub group: G::Options,
-    /// The options of the commit protocol. Every shard coordinates transactions, whatever these say.
+    /// The options of the commit protocol. Regardless of them, every shard can coordinate.
     pub commit: C::Options,
     /// Limits of the store.
     pub store: Limits,
-    /// Records of a shard's node that a replica keeps before the node is asked to reclaim; at least 1.
-    /// Default: 16,384.
+    /// Number of records of a shard's commit-protocol node that a replica keeps before it asks the
+    /// node to reclaim; at least 1. Default: 16,384.
     pub reclaim_every: usize,
     /// Entries of a group's log that a replica applies before it takes a snapshot and drops them; at least 1.
     /// Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits until those
     /// entries amount to 1.5 times its size.
     pub compact_every: usize,
-    /// Bytes of a snapshot in one message; at least 1. On a link on which these take longer than a second or two, there are
-    /// fewer. Default: 1 MiB.
+    /// Maximum snapshot bytes per message; at least 1. Reduced on a link where a message would take
+    /// more than a second or two. Default: 1 MiB.
     pub snapshot_part: usize,
     /// The planted bug, if any.
     #[cfg(feature = "faults")]
@@ -97,11 +97,11 @@ pub struct Config<G: LogAlgorithm, C: CommitAlgorithm> {
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
-    /// Validates the options. A machine that is not among `members` is the founder that they lack, and was readmitted with an empty
-    /// disk.
+    /// Validates the options. A `node` that is not in `members` is an initial member that was
+    /// readmitted with an empty disk.
     ///
     /// # Errors
-    /// A message for the operator when the options do not fit the members.
+    /// A message for the operator if the options are invalid for these members.
     pub fn new(options: &Options<G, C>, members: &Members, node: NodeId) -> Result<Self, String> {
         let positive = [
             ("shards", usize::from(options.shards)),
@@ -124,14 +124,15 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             let first = group.iter().next().unwrap_or(node);
             groups.insert(shard, G::config(&options.group, group, first)?);
             if group.contains(node) {
-                // With itself among them, a blank replica would stand for election.
+                // Omit a readmitted machine from its own initial members, or its blank replica
+                // would campaign.
                 let founders = Members::new(group.iter().filter(|it| members.contains(*it)));
                 let group = founders.map_err(|_| {
-                    format!("machine {node} had the only replica of shard {shard}: put its data folder back")
+                    format!("machine {node} had the only replica of shard {shard}: restore its data directory")
                 })?;
                 let host = HostConfig {
                     node,
-                    // The host takes a refusal for the end of its leadership.
+                    // The host would treat a busy rejection as a loss of leadership.
                     group: G::never_busy(G::config(&options.group, &group, node)?),
                     hosted: C::config(&commit, shards, shard)?,
                     reclaim_every: options.reclaim_every,
@@ -151,12 +152,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
         })
     }
 
-    /// How many shards there are.
+    /// The number of shards.
     pub(super) fn shards(&self) -> u32 {
         self.placement.shards.count() as u32
     }
 
-    /// The machine that takes a shard over from this one. Left to themselves, groups at rest would all choose the same.
+    /// The machine to which this one transfers `shard`. It varies by shard, because idle groups
+    /// would otherwise all choose the same machine.
     pub(super) fn successor(&self, shard: NodeId) -> Option<NodeId> {
         let machines = self.placement.machines_of(shard);
         let others: Vec<_> = machines.filter(|machine| *machine != self.node).collect();

@@ -19,8 +19,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 
     pub(super) fn share_own_disk(&mut self, mut disk: OwnDisk) {
-        // The answer to a change of all shards is the sum of their indexes, which no single log
-        // can be compared with.
+        // A change of all shards returns the sum of their indexes, which cannot be compared with
+        // any single log.
         if !disk.is_initial() && disk.unnamed_from().is_some() {
             self.unresolved_disk = Some(disk);
             disk = OwnDisk::replacement(disk.id());
@@ -31,9 +31,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         self.resolve_own_disk();
     }
 
-    /// Finds out whether this machine was readmitted without a disk ID. That is so if all shards
-    /// list it as unnamed although their indexes add up to those of the readmission: the
-    /// memberships from before its removal add up to less.
+    /// Determines whether this machine was readmitted without a disk ID. It was if all shards list
+    /// it without one, and their membership indexes sum to at least the readmission's. The
+    /// memberships from before its removal have a smaller sum.
     #[inline]
     pub(super) fn resolve_own_disk(&mut self) {
         let Some(disk) = self.unresolved_disk else {

@@ -90,7 +90,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
             },
             Message::Node { from, message, .. } => self.commit.sent(*from, message),
             Message::Ask { .. } | Message::Answer { .. } => Ok(()),
-            // Judged when it was sent, and not again when it is passed on.
+            // Check a message when it is first sent, not again when it is relayed.
             Message::Relayed { from, message, .. } if *from == node => self.sent(node, message),
             Message::Relayed { .. } => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! One machine: its replicas of shards, and the shards' nodes that it hosts.
+//! One machine: its shard replicas, and the commit-protocol nodes that it hosts.
 
 use super::{
     CommitAlgorithm, Config, Event, Message, Record, Request, relay::Reachability, route::Route,
@@ -13,26 +13,26 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 
-/// What depends on no record may leave at once.
-pub(super) const FREE: Early = Early::Authority(Lsn::ZERO);
+/// Marks an output that depends on no record, and so need not wait for the disk.
+pub(super) const NO_RECORD: Early = Early::Authority(Lsn::ZERO);
 
 /// A machine of a sharded cluster: replicas of groups of `G`, and nodes of the commit protocol `C`.
 ///
-/// It is a protocol like any other.
+/// To a driver, it is an ordinary [`Protocol`].
 #[derive(Clone)]
 pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) config: Config<G, C>,
     pub(super) shards: SortedMap<NodeId, Inner<Host<G, C>>>,
-    /// The runs that the application knows to be hosted here.
+    /// The hosted incarnation of each shard's node, as last reported to the application.
     pub(super) hosting: SortedMap<NodeId, Boot>,
-    /// The newest run of each shard's node that the application knows to have begun.
+    /// The newest incarnation of each shard's node on any machine, as last reported.
     begun: SortedMap<NodeId, Boot>,
-    /// The entry with each shard's members that the application knows, and whether as settled.
+    /// Each shard's membership index and whether it is settled, as last reported.
     members: SortedMap<NodeId, (Index, bool)>,
     pub(super) routes: SortedMap<NodeId, Route>,
     /// How messages travel to the other machines.
     pub(super) reachability: SortedMap<NodeId, Reachability>,
-    /// The application waits until other machines lead what this one has led.
+    /// The application waits for this machine to transfer all its leaderships.
     hands_over: bool,
     /// The disk of a readmitted machine, while its replicas may have been added without a disk ID.
     pub(super) unresolved_disk: Option<OwnDisk>,
@@ -64,21 +64,21 @@ pub struct ShardStatus<G, C> {
     pub shard: NodeId,
     /// The machine's replica.
     pub group: G,
-    /// The newest run of the shard's node that this machine knows of.
+    /// The newest known incarnation of the shard's node.
     pub run: Boot,
-    /// The shard's node, where it runs here.
+    /// The shard's node, if it runs here.
     pub node: Option<C>,
-    /// How many records of the shard's node are kept here.
+    /// The number of records of the shard's node that are kept here.
     pub records: usize,
 }
 
-/// Names the records and timers of a shard's replica.
-struct Of {
+/// Tags the records and timers of a replica with its shard.
+struct ShardTag {
     shard: NodeId,
     shards: u32,
 }
 
-impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for Of {
+impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for ShardTag {
     fn record(
         &self,
         record: replicated::Record<G::Record, C::Record>,
@@ -120,8 +120,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             } = record;
             last = lsn;
             if shards != config.shards() {
-                let reason = "the cluster was founded with another number of shards, which decides where each key \
-                    is: set it as it was";
+                let reason = "the cluster was created with another number of shards, which decides where each key \
+                    is stored: set the original number";
                 return Err(RecoverError { lsn, reason });
             }
             if !config.hosts.contains_key(&shard) {
@@ -175,14 +175,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 continue;
             };
             let shards = self.config.shards();
-            host.flush(now, &Of { shard, shards }, effects);
+            host.flush(now, &ShardTag { shard, shards }, effects);
             let (run, least) = (host.protocol.hosted_run(), host.released);
             let (begun, _) = host.protocol.host;
             released = Some(released.map_or(least, |released: Lsn| released.min(least)));
-            self.tell_members(shard, effects);
-            self.tell_run(shard, run, effects);
+            self.report_members(shard, effects);
+            self.report_run(shard, run, effects);
             if self.begun.insert(shard, begun).unwrap_or(Boot(0)) != begun {
-                effects.emit_early(Event::Begun { shard }, FREE);
+                effects.emit_early(Event::Begun { shard }, NO_RECORD);
             }
             self.spread(now, shard, effects);
         }
@@ -194,7 +194,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         if self.hands_over && !hosts.any(|host| host.protocol.hands_over) {
             self.hands_over = false;
             let leader = self.leader_elsewhere();
-            effects.emit_early(Event::HandedOver { leader }, FREE);
+            effects.emit_early(Event::HandedOver { leader }, NO_RECORD);
         }
     }
 
@@ -210,7 +210,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
-    /// The status of each shard here, with what these make of its replica and of its node.
+    /// The status of each local shard, with `group` and `node` applied to its replica and its node.
     pub(super) fn look_inside<S, N>(
         &self,
         group: impl Fn(&G) -> S,
@@ -231,7 +231,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 }
 
-// Inputs and outputs of the shards here.
+// Inputs and outputs of the local shards.
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     pub(super) fn shard(
         &mut self,
@@ -242,7 +242,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     ) {
         if let Some(host) = self.shards.get_mut(&shard) {
             let shards = self.config.shards();
-            host.handle(now, input, &Of { shard, shards }, effects);
+            host.handle(now, input, &ShardTag { shard, shards }, effects);
             self.spread(now, shard, effects);
         }
     }
@@ -254,7 +254,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         }
     }
 
-    /// The machine that leads the first shard here that has a leader; none if this machine leads any.
+    /// The leader of the first local shard that has one. `None` if this machine leads any shard.
     fn leader_elsewhere(&self) -> Option<NodeId> {
         let leaders = self.shards.values().filter_map(|host| host.protocol.leader);
         let mut leaders = leaders.peekable();
@@ -262,13 +262,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         first.filter(|_| leaders.all(|leader| leader != self.config.node))
     }
 
-    /// Passes on what a shard's replica and its node have to say.
+    /// Forwards the messages and events of a shard's replica and node.
     fn spread(&mut self, now: Time, shard: NodeId, effects: &mut Effects<Self>) {
         let Some(mut host) = self.shards.remove(&shard) else {
             return;
         };
         host.post(effects, |to, message, out| match message {
-            // From the shard's node, which knows other shards and no machines.
+            // The shard's node addresses shards, which must be resolved to machines.
             replicated::Message::FromHosted { run, message } if to != shard => {
                 let from = shard;
                 let message = Message::Node {
@@ -286,7 +286,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         self.shards.insert(shard, host);
     }
 
-    fn tell_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
+    fn report_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
         let host = self.shards.get(&shard);
         if let Some((members, index, is_settled)) = host.and_then(|host| host.protocol.members())
             && self.members.insert(shard, (index, is_settled)) != Some((index, is_settled))
@@ -296,12 +296,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 members: members.clone(),
                 is_settled,
             });
-            effects.emit_early(Event::Members { shard, group }, FREE);
+            effects.emit_early(Event::Members { shard, group }, NO_RECORD);
         }
     }
 
-    /// Tells the application when a shard's node begins or ends to run here.
-    fn tell_run(&mut self, shard: NodeId, run: Option<Boot>, effects: &mut Effects<Self>) {
+    /// Notifies the application when a shard's node starts or stops running here.
+    fn report_run(&mut self, shard: NodeId, run: Option<Boot>, effects: &mut Effects<Self>) {
         let before = match run {
             Some(run) => self.hosting.insert(shard, run),
             None => self.hosting.remove(&shard),
@@ -309,7 +309,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         if before == run {
             return;
         }
-        effects.emit_early(Event::Hosting { shard, run }, FREE);
+        effects.emit_early(Event::Hosting { shard, run }, NO_RECORD);
     }
 
     fn request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
@@ -319,7 +319,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 run,
                 request,
             } => {
-                // The resource of an older run has nothing to say to a newer one.
+                // Drop requests from the resource of an earlier incarnation.
                 if let Some(host) = self.shards.get_mut(&shard)
                     && host.protocol.hosted_run() == Some(run)
                 {
@@ -352,7 +352,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 let mut addressed = Vec::new();
                 self.address_node(now, shard, &message, &mut addressed);
                 for (machine, message) in addressed {
-                    effects.send_early(machine, message, FREE);
+                    effects.send_early(machine, message, NO_RECORD);
                 }
             }
             Request::Answer {

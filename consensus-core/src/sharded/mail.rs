@@ -1,9 +1,9 @@
-//! Messages between machines: where they go, and which of them are passed on.
+//! Routing and relaying of messages between machines.
 
 use super::{
     CommitAlgorithm, Event, Message, Sharded,
-    machine::FREE,
-    route::{Route, Way},
+    machine::NO_RECORD,
+    route::{Delivery, Route},
 };
 use crate::{
     Boot, Effects, Input, NodeId, Protocol, Time, Wire as _,
@@ -41,13 +41,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         Message::Relayed {
             from: self.config.node,
             to,
-            // Without an addressee, no answer has come.
+            // A message has no addressee only if earlier ones got no reply.
             is_deaf: reached.is_none_or(|reached| reached.is_silent(now)),
             message: Box::new(message),
         }
     }
 
-    /// What this machine knows of the node of `shard`, and the leader of its group.
+    /// The route to the node of `shard`, and the leader of its group.
     pub(super) fn route(&mut self, shard: NodeId) -> (&mut Route, Option<NodeId>) {
         let here = self.shards.get(&shard).map(|host| &host.protocol);
         let route = self.routes.entry(shard).or_default();
@@ -67,7 +67,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     ) {
         let (route, leader) = self.route(shard);
         if !message.can_wait() {
-            // What can wait, such as an acknowledgement, has no answer.
+            // A deferrable message, such as an acknowledgement, expects no reply.
             let bytes = match message {
                 Message::Ask { body, .. } => body.len(),
                 _ => 0,
@@ -77,9 +77,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
             match route.way(now, machine, leader) {
-                Way::Direct => self.address(now, machine, message.clone(), out),
-                Way::Relayed => out.push((machine, self.relayed(now, None, message.clone()))),
-                Way::Closed => {}
+                Delivery::Direct => self.address(now, machine, message.clone(), out),
+                Delivery::Relayed => out.push((machine, self.relayed(now, None, message.clone()))),
+                Delivery::Closed => {}
             }
         }
     }
@@ -123,18 +123,18 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             }
             self.take(now, from, *message, effects);
         } else if let Some(next) = to.filter(|to| from == machine && *to != from) {
-            // Once only: otherwise machines that disagree about the leader would pass it on for ever.
+            // Relay only once, or machines that disagree about the leader would forward it forever.
             let message = Message::Relayed {
                 from,
                 to,
                 is_deaf,
                 message,
             };
-            effects.send_early(next, message, FREE);
+            effects.send_early(next, message, NO_RECORD);
         }
     }
 
-    /// Takes a message that `machine` has sent to this one.
+    /// Handles a message from `machine` that is addressed to this one.
     fn take(
         &mut self,
         now: Time,
@@ -154,7 +154,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 to,
                 message,
             } => {
-                // A machine speaks for the shards that it has.
+                // Accept a shard's messages only from machines that replicate it.
                 if !self.config.placement.has_replica(machine, from) {
                     return;
                 }
@@ -176,7 +176,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             } => {
                 if self.config.placement.has_replica(machine, shard) {
                     self.routes.entry(shard).or_default().heard(run, machine);
-                    effects.emit_early(Event::Answered { id, body }, FREE);
+                    effects.emit_early(Event::Answered { id, body }, NO_RECORD);
                 }
             }
         }
@@ -202,7 +202,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 id,
                 body,
             };
-            effects.emit_early(event, FREE);
+            effects.emit_early(event, NO_RECORD);
         } else if run < hosted {
             let (run, body) = (hosted, None);
             let message = Message::Answer {
@@ -225,7 +225,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let mut addressed = Vec::new();
         self.address(now, machine, message, &mut addressed);
         for (machine, message) in addressed {
-            effects.send_early(machine, message, FREE);
+            effects.send_early(machine, message, NO_RECORD);
         }
     }
 }

@@ -14,48 +14,49 @@ pub enum Message<G, C> {
         /// The message.
         message: replicated::Message<G, C>,
     },
-    /// From the node of one shard to that of another. Lost where that does not run.
+    /// From the node of one shard to the node of another. Dropped by a machine that does not host
+    /// the recipient.
     Node {
         /// The shard that sends it.
         from: NodeId,
-        /// In which run.
+        /// The incarnation of the sending node.
         run: Boot,
-        /// The shard that it is for.
+        /// The receiving shard.
         to: NodeId,
         /// The message.
         message: C,
     },
-    /// From the application of one machine to that of the machine that hosts a shard.
+    /// A request from one machine's application to the application that hosts a shard.
     Ask {
         /// The shard.
         shard: NodeId,
-        /// The run that it is meant for, the newest that the sender knows. Another run does not get to see
-        /// it: a late question would otherwise be taken for a new one.
+        /// The newest incarnation that the sender knows. Any other incarnation ignores the request,
+        /// because it could mistake a delayed request for a new one.
         run: Boot,
-        /// Ties the answer to the question.
+        /// The request ID, which the reply echoes.
         id: u64,
-        /// The question.
+        /// The request.
         body: Bytes,
     },
-    /// The answer, or none because another run than the named one is hosted there.
+    /// The reply to an `Ask`.
     Answer {
-        /// The shard that answers.
+        /// The replying shard.
         shard: NodeId,
-        /// Its run.
+        /// Its incarnation.
         run: Boot,
-        /// The question.
+        /// The request ID.
         id: u64,
-        /// The answer.
+        /// The reply, or `None` if the request named an earlier incarnation.
         body: Option<Bytes>,
     },
-    /// From a machine to another one that it may not reach, by way of a third. Carries no message of a group, and no
-    /// other relayed one.
+    /// A message sent through a third machine, because the direct link may be down. Never contains
+    /// a replica's message or another relayed message.
     Relayed {
         /// The machine that sends it.
         from: NodeId,
-        /// The machine that it is for. None: the one that hosts the shard's node, which the relay may know.
+        /// The recipient. `None` means the host of the shard's node, which the relay may know.
         to: Option<NodeId>,
-        /// Whether nothing comes to the sender from the other machine directly.
+        /// Whether the sender receives no direct messages from the recipient.
         is_deaf: bool,
         /// The message.
         message: Box<Self>,
@@ -67,7 +68,7 @@ pub enum Message<G, C> {
 pub struct Record<G, C> {
     /// The shard.
     pub shard: NodeId,
-    /// How many shards there are. With another number, keys would belong to shards that do not have them.
+    /// The number of shards. A restart with a different number would map keys to the wrong shards.
     pub shards: u32,
     /// The record.
     pub record: replicated::Record<G, C>,
@@ -207,7 +208,7 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                 let (from, to) = (Field::take(&mut input)?, Field::take(&mut input)?);
                 let is_deaf = Field::take(&mut input)?;
                 let message = input.rest();
-                // One within another, and so on, would be as deep as a peer likes.
+                // Reject nesting, with which a peer could cause unbounded recursion.
                 if let Some(kind) = message.first().copied().filter(|kind| *kind == RELAYED) {
                     let what = "a relayed Message";
                     return Err(DecodeError::UnknownKind { kind, what });

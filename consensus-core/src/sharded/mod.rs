@@ -1,10 +1,13 @@
-//! Transactions over replicated shards: every machine may die, and no transaction blocks or breaks.
+//! Transactions over replicated shards. They stay atomic and do not block when any one machine
+//! fails.
 //!
-//! The data is split into *shards*. Each is a group of replicas that agrees on a log, and hosts one node of a
-//! commit protocol, as [`replicated`](crate::replicated) describes: the node's records are commands of the
-//! group, and the group's next leader recovers it. So the participants of a transaction are shards, and not
-//! machines, and a shard is lost only when a majority of its replicas is. This is how Spanner, CockroachDB and
-//! TiDB commit across their ranges. The commit protocol knows nothing of it.
+//! The data is split into *shards*. Each shard is a group of replicas with a replicated log, and
+//! hosts one node of a commit protocol, as [`replicated`](crate::replicated) describes: the node's
+//! records are commands in the group's log, and the group's next leader recovers the node from
+//! them. A transaction's participants are therefore shards, not machines, and a shard is
+//! unavailable only when a majority of its replicas is. Spanner, CockroachDB and TiDB commit across
+//! their ranges in the same way. The commit protocol is unaware of the replication. Each
+//! incarnation of a shard's node is called a *run*.
 //!
 //! A [machine](Sharded) holds replicas of several shards on one disk, and hosts the nodes of those that it
 //! leads. With the [store] on top:
@@ -15,57 +18,66 @@
 //!                                           └─ Prepare ─▶ machine that leads another shard ─▶ that log: prepared
 //! ```
 //!
-//! # What a crash leaves, and who goes on
+//! # Commit point and recovery
 //!
-//! | last record, in whose log | after the crash | goes on |
+//! The shard of a transaction's first step coordinates it. **The transaction commits when the
+//! coordinator's commit decision is committed in that shard's replicated log**, that is, when it is
+//! durable on a quorum of the shard's replicas. The client gets its response only afterwards. Other
+//! shards may apply the outcome later, and keep their locks until then.
+//!
+//! | last record | state after a crash | recovery |
 //! |---|---|---|
-//! | none | nothing has happened | the machine that the client has called asks the next leader |
+//! | none | nothing has happened | the client's machine retries at the next leader |
 //! | *prepared*, with the locks | the shard is in doubt | its next leader takes the locks again, then asks the coordinator |
-//! | *decided*, the first shard's: this is the commit | the others are in doubt | the first shard's next leader sends it to them |
-//! | *committed*, each shard's | the coordinator may not know | it sends it again, and they acknowledge |
+//! | *decided*, in the coordinating shard (the commit point) | the other shards are in doubt | that shard's next leader resends the decision |
+//! | *committed*, in each shard | the coordinator may lack acknowledgements | it resends the decision, and the shards acknowledge |
 //!
-//! A transaction without a *decided* record is aborted by the coordinator's next leader.
+//! The coordinating shard's next leader aborts a transaction that has no *decided* record.
 //!
-//! Two machines that do not reach each other, although others reach both, go on by way of one of these: no group
-//! elects another leader because of such a partial partition.
+//! Two machines that cannot reach each other relay their messages through a third, because such a
+//! partial partition makes no group elect a new leader.
 //!
 //! # Why it is strictly serializable
 //!
-//! 1. A shard locks every key that a transaction reads or writes before it votes, and keeps the locks until it
-//!    has applied the outcome. The locks stand in the *prepared* record, so they survive an election. A shard
-//!    that is only read votes yes like the others: if it let go of its locks early, another transaction could
-//!    come between.
-//! 2. The transaction takes effect when the decision is committed in the first shard's log. That is before its
-//!    client has an answer, and all keys are locked at that moment.
-//! 3. A read takes the keys of every shard twice. If none was locked and no version had changed, all values
-//!    held together between the two rounds. A key that is locked may hold an outdated value. When others write too
-//!    often for that, a transaction locks all keys, and the read gets what that has found.
-//! 4. A leader answers a read only when its group has proved that it still leads.
+//! 1. Before it votes, a shard locks every key that the transaction reads or writes, and it keeps
+//!    the locks until it has applied the outcome. The locks are in the *prepared* record, so they
+//!    survive an election. A shard that is only read votes yes like the others: if it released its
+//!    locks early, another transaction could intervene.
+//! 2. The transaction takes effect at its commit point. All its keys are locked at that moment, and
+//!    its client has no response yet.
+//! 3. A multi-shard read reads its keys twice. If no key was locked and no version changed, all
+//!    values coexisted between the two rounds. A locked key may have a stale value. If the keys are
+//!    written too often for this, a transaction locks them all, and the read returns the values
+//!    that it saw.
+//! 4. A leader serves a read only after its group has confirmed that it still leads.
 //!
 //! # Reading everything
 //!
-//! A [cut](store::Operation::Cut) fixes all keys at one moment, and [scans](store::Operation::Scan) read it while others write. Backups
-//! are made so.
+//! A [cut](store::Operation::Cut) is a point-in-time view of all keys, which
+//! [scans](store::Operation::Scan) read while writes continue. Backups use it.
 //!
 //! # A machine whose disk is lost
 //!
-//! It is readmitted as a node of one replicated log is: removed, added as a learner with its new disk, started, and promoted. Any
-//! machine takes these [requests](crate::service::Manage), and answers when all shards of the lost one have committed the change.
+//! The machine is readmitted like a node of a single replicated log: removed, added as a learner
+//! with its new disk, started, and promoted. Any machine accepts these
+//! [requests](crate::service::Manage), and responds once all shards of the affected machine have
+//! committed the change.
 //!
-//! # What it costs
+//! # Cost
 //!
-//! A transaction in one shard takes two message delays, as a command of one Raft group does. Over several shards it takes six, and
-//! two forced writes one after the other. `cargo xtask reproduce --only shards` counts messages and writes too, and how long keys are
-//! blocked when the coordinator dies.
+//! A single-shard transaction takes two message delays, like a command of one Raft group. A
+//! multi-shard transaction takes six, and two sequential forced writes.
+//! `cargo xtask reproduce --only shards` also counts messages and writes, and measures how long
+//! keys stay locked when the coordinator fails.
 //!
 //! # Limits
 //!
-//! - The resource of a shard lives in its leader's memory and is rebuilt from the log by the next one. That
-//!   suits small shards.
-//! - There are at most 64 shards, and their number is fixed when the cluster is founded. So are the numbers of the machines.
-//! - Deleted keys keep their version, and so a little memory.
-//! - Each shard remembers the last transaction of 100,000 clients: of those whose transactions it has coordinated last. When a client
-//!   repeats an older one, it is carried out a second time.
+//! - A shard's data lives in its leader's memory, and the next leader rebuilds it from the log.
+//!   This suits small shards.
+//! - There are at most 64 shards. Their number and the machines' IDs are fixed at bootstrap.
+//! - Deleted keys keep their version, and so use a little memory.
+//! - Each shard remembers the last transaction of the 100,000 clients that it served most recently
+//!   as coordinator. A retry by any other client is executed again.
 
 mod algorithm;
 mod config;
@@ -99,11 +111,11 @@ pub const NAME: &str = "sharded";
 pub trait CommitAlgorithm:
     Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event>
 {
-    /// The same options, but every node may coordinate transactions.
+    /// Returns `options`, changed so that every node may coordinate transactions.
     fn coordinated_by_all(options: Self::Options) -> Self::Options;
 }
 
-/// What the application of a machine asks of it.
+/// A request from a machine's application.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Request {
     /// A request to the node of a shard. Ignored unless this run is hosted here.
@@ -115,59 +127,61 @@ pub enum Request {
         /// The request.
         request: atomic_commit::Request,
     },
-    /// A question to the application of the machine that hosts a shard. Both it and the answer may be lost;
-    /// the question arrives at most once, unless the network repeats messages.
+    /// A request to the application that hosts a shard. Both the request and its reply may be lost.
+    /// The request arrives at most once, unless the network duplicates messages.
     Ask {
         /// The shard.
         shard: NodeId,
-        /// Ties the answer to the question.
+        /// The request ID, which the reply echoes.
         id: u64,
-        /// The question.
+        /// The request.
         body: Bytes,
     },
-    /// The answer to [`Event::Asked`].
+    /// The reply to [`Event::Asked`].
     Answer {
-        /// The machine that has asked.
+        /// The requesting machine.
         to: NodeId,
-        /// The shard that answers.
+        /// The replying shard.
         shard: NodeId,
-        /// The question.
+        /// The request ID.
         id: u64,
-        /// The answer.
+        /// The reply.
         body: Bytes,
     },
-    /// This machine is about to stop: the shards that it leads should have other leaders before. Answered by
-    /// [`Event::HandedOver`].
+    /// Transfers the leadership of all shards that this machine leads, before it stops. Completed
+    /// by [`Event::HandedOver`].
     HandOver,
-    /// Change the members of a shard that is led here. Followed by [`Event::Members`] if it is done, and by nothing otherwise.
+    /// Changes the membership of a shard that this machine leads. Success is reported by
+    /// [`Event::Members`]; failure is not reported.
     ChangeMembers {
         /// The shard.
         shard: NodeId,
-        /// Ignored unless the members are those of this entry.
+        /// The request is ignored unless this is the index of the current membership entry.
         since: Index,
         /// The change.
         change: Box<MemberChange>,
     },
 }
 
-/// What a machine reports to its application.
+/// An event that a machine reports to its application.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// The node of a shard runs here from now on, in this run, or no longer. A new run begins with an empty
-    /// resource, which the events that follow restore.
+    /// A shard's node has started or stopped running here. A new run starts with an empty resource,
+    /// which the following events restore.
     Hosting {
         /// The shard.
         shard: NodeId,
-        /// The run; none: it runs here no longer.
+        /// The run; `None` if the node no longer runs here.
         run: Option<Boot>,
     },
-    /// A new run of a shard's node has begun, here or at another machine. Questions to an older one may be lost. Told where
-    /// the shard has a replica.
+    /// A new run of a shard's node has started on any machine, so requests to an earlier run may be
+    /// lost. Reported on every machine with a replica of the shard.
     Begun {
         /// The shard.
         shard: NodeId,
     },
-    /// The members of a shard that has a replica here: at the start, when they change, and when the change is settled.
+    /// The membership of a local shard. Reported at startup, on a change, and when the change is
+    /// settled.
     Members {
         /// The shard.
         shard: NodeId,
@@ -183,27 +197,28 @@ pub enum Event {
         /// The event.
         event: atomic_commit::Event,
     },
-    /// Another machine asks the shard that is hosted here.
+    /// A request from another machine to a shard that is hosted here.
     Asked {
         /// The machine.
         from: NodeId,
         /// The shard.
         shard: NodeId,
-        /// Ties the answer to the question.
+        /// The request ID, which the reply echoes.
         id: u64,
-        /// The question.
+        /// The request.
         body: Bytes,
     },
-    /// The answer to [`Request::Ask`].
+    /// The reply to [`Request::Ask`].
     Answered {
-        /// The question.
+        /// The request ID.
         id: u64,
-        /// The answer. None: the shard's node runs elsewhere by now, and has not seen the question.
+        /// The reply. `None` if the shard has a newer run, which has not seen the request.
         body: Option<Bytes>,
     },
-    /// The end of [`Request::HandOver`].
+    /// Completes [`Request::HandOver`].
     HandedOver {
-        /// A machine that leads a shard now. None: this one still leads some, or leaders are not known.
+        /// A machine that now leads a shard. `None` if this machine still leads one, or no leader
+        /// is known.
         leader: Option<NodeId>,
     },
 }
@@ -216,10 +231,10 @@ pub enum PlantedBug {
     LocksNotRetaken,
     /// A shard that is only read votes read-only and frees its locks before the others hold theirs.
     ReadersUnlockEarly,
-    /// A read over several shards takes their keys once.
+    /// A multi-shard read reads its keys only once.
     ReadOnce,
-    /// A host that wrote nothing answers without proof that it still leads.
+    /// A host that wrote nothing replies without confirming that it still leads.
     UnprovenLeader,
-    /// A cut is made while transactions are under way.
+    /// A cut is taken while transactions are in flight.
     CutDoesNotWait,
 }

@@ -9,7 +9,7 @@ const RETRY_GAP_MAX: Duration = Duration::from_secs(30);
 
 /// The transfer time to allow for a message of `bytes` on a slow link of 2 Mbit/s. Capped at 1.5 s,
 /// because the message may be lost. Zero below 64 KiB.
-pub(super) fn travel(bytes: usize) -> Duration {
+pub(super) fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(250) * (bytes >> 16).min(6) as u32
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Route {
 
 /// How a message for a shard's node is sent to one of the shard's replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Way {
+pub(super) enum Delivery {
     /// Directly, because the node runs, or may run, on that machine.
     Direct,
     /// That machine forwards the message unless it runs the node itself.
@@ -53,16 +53,16 @@ impl Route {
     /// stale. If neither is known, it goes to every replica, and only the host processes it. If no
     /// reply arrives, the host may have changed or be unreachable from this machine only, so every
     /// replica is asked to forward the message.
-    pub(super) fn way(&self, now: Time, machine: NodeId, leader: Option<NodeId>) -> Way {
+    pub(super) fn way(&self, now: Time, machine: NodeId, leader: Option<NodeId>) -> Delivery {
         let is_silent = self
             .unanswered
             .is_some_and(|(since, _)| now.since(since) > SILENCE);
         let is_known = self.host.is_some() || leader.is_some();
         match Some(machine) == self.host || Some(machine) == leader {
-            _ if is_silent => Way::Relayed,
-            true => Way::Direct,
-            false if !is_known => Way::Direct,
-            false => Way::Closed,
+            _ if is_silent => Delivery::Relayed,
+            true => Delivery::Direct,
+            false if !is_known => Delivery::Direct,
+            false => Delivery::Closed,
         }
     }
 
@@ -71,7 +71,7 @@ impl Route {
         let before = self.unanswered;
         let before = before.filter(|(_, newest)| now.since(*newest) < RETRY_GAP_MAX);
         // No reply can be expected while the message is still in transit.
-        let now = now + travel(bytes);
+        let now = now + transfer_time(bytes);
         self.unanswered = Some((before.map_or(now, |(since, _)| since), now));
     }
 }

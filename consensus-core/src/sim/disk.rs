@@ -1,8 +1,8 @@
-//! A simulated disk of records: what was written, what is being synced, what a crash leaves.
+//! A simulated disk of records, which tracks the written, syncing and durable positions.
 //!
-//! A crash may lose any subset of the unsynced records and tear the rest; recovery returns the intact records
-//! before the first hole. Both together: a prefix. This disk keeps records and no bytes; that recovery from
-//! bytes gives the same prefix is tested with the write-ahead log.
+//! A crash may lose or tear any unsynced records, and recovery returns the intact records before
+//! the first gap. The result is always a prefix. This disk stores records rather than bytes; the
+//! write-ahead log's tests show that recovery from bytes gives the same prefix.
 
 use super::chance::Chance;
 use crate::{
@@ -14,25 +14,25 @@ use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 use core::ops::RangeInclusive;
 
-/// What a crash leaves of the records that were not synced.
+/// Which unsynced records survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
     /// None of them.
     Synced,
     /// All of them: the kernel had written them.
     All,
-    /// The first so many of them.
+    /// This many, counted from the oldest.
     Torn(u64),
 }
 
-/// What a crash did to records that were not synced.
+/// The numbers of unsynced records that a crash kept and lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Loss {
     pub(crate) kept: u64,
     pub(crate) lost: u64,
 }
 
-/// A snapshot as a disk keeps it.
+/// A stored snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct File {
     pub(crate) manifest: Manifest,
@@ -45,25 +45,25 @@ pub(crate) struct Disk<R> {
     records: VecDeque<R>,
     first: u64,
     last: u64,
-    /// On disk for certain. Invariant: first − 1 ≤ synced ≤ asked ≤ last.
+    /// The last durable record. Invariant: first − 1 ≤ synced ≤ asked ≤ last.
     synced: u64,
-    /// The last record that a sync under way covers.
+    /// The last record that a pending sync covers.
     asked: u64,
     /// The newest record that messages or events wait for.
     forced: u64,
     /// The last record that the invariants have seen.
     pub(crate) reported: u64,
-    /// Syncs under way.
+    /// The number of pending syncs.
     pub(crate) outstanding: u32,
     /// There is no space: no sync starts.
     pub(crate) full: bool,
     /// The next sync fails.
     pub(crate) fails: bool,
-    /// Every sync takes so many nanoseconds longer.
+    /// Extra latency of every sync, in nanoseconds.
     pub(crate) slower: u64,
-    /// Snapshots that are whole, oldest first.
+    /// Complete snapshots, oldest first.
     pub(crate) files: VecDeque<File>,
-    /// Why no node can use this disk any more.
+    /// The fault that has made this disk permanently unusable.
     pub(crate) damage: Option<FaultKind>,
 }
 
@@ -86,8 +86,8 @@ impl<R> Disk<R> {
         }
     }
 
-    /// Forgets all records and snapshots. Faults of the machine go on. With `keeps_numbers`, the
-    /// next record follows the last one, as in a log that other groups share.
+    /// Discards all records and snapshots, but not the machine's faults. With `keeps_numbers`, LSNs
+    /// continue, as in a log that other groups share.
     pub(crate) fn erase(&mut self, keeps_numbers: bool) {
         let last = if keeps_numbers { self.last } else { 0 };
         *self = Self {
@@ -118,7 +118,7 @@ impl<R> Disk<R> {
         Lsn(self.synced)
     }
 
-    /// Records that a crash may lose.
+    /// The number of records that a crash may lose.
     pub(crate) fn pending(&self) -> u64 {
         self.last - self.synced
     }
@@ -140,12 +140,12 @@ impl<R> Disk<R> {
         self.forced = upto.0;
     }
 
-    /// Whether output waits for records that no sync under way covers.
-    pub(crate) fn is_wanting(&self) -> bool {
+    /// Whether output waits for records that no pending sync covers.
+    pub(crate) fn needs_sync(&self) -> bool {
         self.forced > self.asked && !self.full
     }
 
-    /// Whether there are records that no sync under way covers.
+    /// Whether there are records that no pending sync covers.
     pub(crate) fn is_dirty(&self) -> bool {
         self.last > self.asked && !self.full
     }
@@ -157,7 +157,7 @@ impl<R> Disk<R> {
         Lsn(self.asked)
     }
 
-    /// Starts a sync of records up to `upto` alone: later ones were written while it ran.
+    /// Starts a sync of only the records up to `upto`, as if later ones were written while it ran.
     pub(crate) fn start_sync_up_to(&mut self, upto: Lsn) -> Lsn {
         self.asked = upto.0.clamp(self.asked, self.last);
         self.outstanding += 1;
@@ -187,7 +187,7 @@ impl<R> Disk<R> {
         self.records.get((self.reported - self.first) as usize)
     }
 
-    /// Forgets whole segments of `segment` records before `before`.
+    /// Deletes whole segments, of `segment` records each, that precede `before`.
     pub(crate) fn release(&mut self, before: Lsn, segment: u64) {
         // Never beyond what is synced: a release waits in the gate until then.
         let before = before.0.min(self.synced + 1);
@@ -197,8 +197,8 @@ impl<R> Disk<R> {
         }
     }
 
-    /// Keeps a snapshot that is complete and synced. The oldest are dropped when there are many, because only
-    /// the newest one that a record names is ever read.
+    /// Stores a complete, durable snapshot. Old ones are dropped, because only the newest that a
+    /// record names is ever read.
     pub(crate) fn keep_file(&mut self, file: File) {
         self.files
             .retain(|kept| kept.manifest.id != file.manifest.id);
@@ -235,7 +235,7 @@ impl<R> Disk<R> {
         let lost = pending - kept;
         self.records.truncate(self.records.len() - lost as usize);
         self.last -= lost;
-        // After a restart, everything found is synced again before anything depends on it.
+        // A restart syncs all recovered records before anything depends on them.
         self.synced = self.last;
         self.asked = self.last;
         self.forced = self.last;
@@ -314,9 +314,9 @@ mod tests {
         disk.append(2);
         disk.append(3);
         disk.force(Lsn(3));
-        assert!(disk.is_wanting());
+        assert!(disk.needs_sync());
         assert!(disk.end_sync(first));
         assert_eq!((disk.start_sync(), disk.synced()), (Lsn(3), Lsn(1)));
-        assert!(!disk.is_wanting());
+        assert!(!disk.needs_sync());
     }
 }

@@ -9,11 +9,11 @@ use alloc::{boxed::Box, format, string::String, vec::Vec};
 use core::{any::type_name, ops::Range};
 use std::println;
 
-/// Runs `seeds`, each of which has to keep every property, and returns their sum: events, operations,
-/// snapshots, faults and checks. Also prints it, to show how much the test does.
+/// Runs `seeds`, asserts that no property is violated, and returns the sum of their events,
+/// operations, snapshots, faults and checks. Also prints the sum, to show the test's coverage.
 ///
 /// # Panics
-/// With the violation and how to replay its seed; and when a property was never checked.
+/// On a violation, with how to replay its seed. Also if a property was never checked.
 pub fn hold<A: Algorithm>(
     seeds: Range<u64>,
     settings: &Settings,
@@ -38,11 +38,12 @@ pub fn hold<A: Algorithm>(
     sum
 }
 
-/// Runs `seeds`, in each of which an operator replaces nodes: see [`run_operated`]. In every second one groups may rest, as
-/// `prepare` allows them to; `adjust` is told so.
+/// Runs `seeds` with an operator who replaces nodes: see [`run_operated`]. Even seeds call
+/// `prepare` to enable quiescence, and pass `true` to `adjust`.
 ///
 /// # Panics
-/// With the violation; and when the operator has added, removed or made leader fewer nodes than one in three seeds.
+/// On a violation. Also unless additions, removals and transfers each occurred more than once per
+/// three seeds.
 pub fn hold_operated<A: Algorithm>(
     seeds: Range<u64>,
     adjust: &dyn Fn(&mut A::Options, bool),
@@ -71,17 +72,18 @@ pub fn hold_operated<A: Algorithm>(
     assert!(least > wanted, "the operator has done little: {sum:?}");
 }
 
-/// Runs `seeds`, in each of which nodes lose their disks and are readmitted: see [`run_readmitted`]. Rest is as in [`hold_operated`].
+/// Runs `seeds` in which nodes lose their disks and are readmitted: see [`run_readmitted`].
+/// Quiescence is as in [`hold_operated`].
 ///
 /// # Panics
-/// With the violation; and when no more nodes have come back than one in three seeds.
+/// On a violation. Also unless more than one node per three seeds was readmitted.
 pub fn hold_readmitted<A: Algorithm>(
     seeds: Range<u64>,
     adjust: &dyn Fn(&mut A::Options, bool),
     prepare: fn(&mut A),
     workload: fn() -> Option<Box<dyn Workload>>,
 ) {
-    // Time for several disks, one after another.
+    // Long enough to lose several disks in turn.
     let settings = Settings {
         operations: 600,
         ..Settings::default()
@@ -110,8 +112,8 @@ pub fn hold_readmitted<A: Algorithm>(
 /// [`run_groups_with_operator`](super::run_groups_with_operator). Returns what the operators did.
 ///
 /// # Panics
-/// With the first violation; and when more than one seed in ten has lost its quorum, and so has not
-/// shown that the group recovers.
+/// On the first violation. Also if more than one seed in ten lost its quorum, and so did not test
+/// recovery.
 pub fn hold_with_operator(
     seeds: impl IntoIterator<Item = u64>,
     run: impl Fn(u64) -> (Outcome, Operated),
@@ -145,8 +147,8 @@ fn name_of<A>() -> &'static str {
     }
 }
 
-/// The call that replays a seed, and the command where there is one: none has other time limits, or changes the options
-/// that the seed draws.
+/// The call that replays a seed, and the command if there is one. No command can change the time
+/// limits or the drawn options.
 fn how_to_replay<A: Algorithm>(
     outcome: &Outcome,
     settings: &Settings,
@@ -174,11 +176,11 @@ fn how_to_replay<A: Algorithm>(
     format!("replay with: {command}\nor, where that does not know the algorithm: {call}")
 }
 
-/// Runs each of `seeds` twice, and compares the steps: a seed decides everything in a run, and different seeds
-/// give different runs.
+/// Checks determinism: runs each of `seeds` twice and compares the steps. Different seeds must give
+/// different runs.
 ///
 /// # Panics
-/// When a seed takes other steps the second time, or two seeds take the same ones.
+/// If a seed takes different steps the second time, or two seeds take the same steps.
 pub fn repeats<A: Algorithm>(seeds: Range<u64>) {
     let hashes = || -> Vec<_> {
         let outcomes = seeds
@@ -213,11 +215,11 @@ pub fn first_violation<A: Algorithm>(
 }
 
 impl Outcome {
-    /// Asserts that something was tested: that `kinds` kinds of fault struck, and that more than `operations`
-    /// operations were answered.
+    /// Asserts that the run was not trivial: at least `kinds` kinds of fault were injected, and
+    /// more than `operations` operations completed.
     ///
     /// # Panics
-    /// When less happened.
+    /// If either count is too low.
     pub fn assert_busy(&self, kinds: usize, operations: u64) {
         assert!(
             self.faults.len() >= kinds,

@@ -72,7 +72,7 @@ pub(crate) struct Fate {
 
 /// How many messages each network fault affected.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Toll {
+pub(crate) struct FaultCounts {
     pub(crate) dropped: u64,
     pub(crate) doubled: u64,
     pub(crate) reordered: u64,
@@ -87,7 +87,7 @@ pub(crate) struct Network {
     pub(crate) config: NetworkConfig,
     /// Links between these nodes are immune to faults. They form the core of the liveness phase.
     pub(crate) sheltered: Vec<bool>,
-    pub(crate) toll: Toll,
+    pub(crate) fault_counts: FaultCounts,
     chance: Chance,
 }
 
@@ -98,7 +98,7 @@ impl Network {
             links: vec![Link::default(); count * count],
             config,
             sheltered: vec![false; count],
-            toll: Toll::default(),
+            fault_counts: FaultCounts::default(),
             chance,
         }
     }
@@ -155,7 +155,7 @@ impl Network {
     pub(crate) fn route(&mut self, now: u64, from: usize, to: usize, kind: &'static str) -> Fate {
         let link = &mut self.links[from * self.count + to];
         if link.closed > 0 {
-            self.toll.blocked += 1;
+            self.fault_counts.blocked += 1;
             return Fate::default();
         }
         let config = &self.config;
@@ -170,7 +170,7 @@ impl Network {
             rate.0 > 0 && ((bits >> (16 * lane)) & 0xffff) * 1_000_000 < u64::from(rate.0) << 16
         };
         if hit(config.drop, 0) && config.only.is_none_or(|only| only == kind) {
-            self.toll.dropped += 1;
+            self.fault_counts.dropped += 1;
             return Fate::default();
         }
         let jitter = if config.jitter == 0 {
@@ -183,18 +183,18 @@ impl Network {
         let slower = if sheltered { 1 } else { config.slower };
         let mut arrives = now + (config.least + link.longer + jitter) * slower;
         if slower > 1 || link.clogged > arrives {
-            self.toll.delayed += 1;
+            self.fault_counts.delayed += 1;
             arrives = arrives.max(link.clogged);
         }
         if hit(config.reorder, 1) {
-            self.toll.reordered += 1;
+            self.fault_counts.reordered += 1;
             arrives += self.chance.exponential(4 * (config.least + config.jitter));
         } else if config.ordered {
             arrives = arrives.max(link.latest);
             link.latest = arrives;
         }
         let again = hit(config.dup, 2).then(|| {
-            self.toll.doubled += 1;
+            self.fault_counts.doubled += 1;
             arrives + self.chance.exponential(config.echo)
         });
         Fate {

@@ -14,12 +14,12 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 use core::{fmt, time::Duration};
 
 const MILLI: u64 = 1_000_000;
-/// The longest mean time between two operations of all clients together.
+/// The longest mean interval between operations, over all clients.
 const SLOWEST_PACE: u64 = 60 * MILLI;
 
 type Adjust<'a, O> = &'a dyn Fn(&mut O);
 
-/// What a test changes in a run with an operator. The default changes nothing.
+/// A test's customizations of a run with an operator. The default changes nothing.
 #[non_exhaustive]
 pub struct OperatorRun<'a, A: Algorithm> {
     /// Changes the options that the seed has drawn, for the cluster and for each node.
@@ -54,9 +54,10 @@ impl<A: Algorithm> fmt::Debug for OperatorRun<'_, A> {
 
 /// Runs one seed of a replicated log, or of shards, while an operator works on the cluster.
 ///
-/// The cluster begins with 1 to 7 members whose options differ. The operator adds, promotes, demotes
-/// and removes nodes, transfers leadership, keeps nodes down, takes backups and restores them. With
-/// the fault `wipe` it loses disks, several at a time, and readmits their nodes.
+/// The cluster starts with 1 to 7 members whose options differ. The operator adds, promotes,
+/// demotes and removes nodes, transfers leadership, keeps nodes down, and takes and restores
+/// backups. With the fault `wipe` it also destroys disks, several at a time, and readmits their
+/// nodes.
 ///
 /// When the faults stop, a quorum of the members runs. It has to serve the clients, and every
 /// running member has to catch up. [`Outcome::nodes`] counts all nodes, members or not.
@@ -101,9 +102,9 @@ fn shortened(settings: &Settings) -> Settings {
     }
 }
 
-/// As [`run_with`](super::run_with), with an operator who only replaces nodes: blank nodes are
-/// added, others are removed, and leadership is transferred to named nodes. [`Outcome::nodes`]
-/// counts all nodes. With `prepare`, nodes may rest as in [`run_hosted`](super::run_hosted).
+/// Like [`run_with`](super::run_with), with an operator who only replaces nodes: adds blank nodes,
+/// removes others, and transfers leadership to named nodes. [`Outcome::nodes`] counts all nodes.
+/// With `prepare`, nodes may quiesce as in [`run_hosted`](super::run_hosted).
 #[must_use]
 pub fn run_operated<A: Algorithm>(
     seed: u64,
@@ -120,9 +121,9 @@ pub fn run_operated<A: Algorithm>(
     run_application::<A>(seed, settings, adjust, application, None)
 }
 
-/// As [`run_with`](super::run_with), with an operator who only [readmits](Algorithm::READMITS)
-/// nodes: one after another loses its disk, and comes back under its node ID with an empty one.
-/// With `prepare`, nodes may rest as in [`run_hosted`](super::run_hosted).
+/// Like [`run_with`](super::run_with), with an operator who only [readmits](Algorithm::READMITS)
+/// nodes: one at a time loses its disk, and returns under its node ID with an empty one. With
+/// `prepare`, nodes may quiesce as in [`run_hosted`](super::run_hosted).
 #[must_use]
 pub fn run_readmitted<A: Algorithm>(
     seed: u64,
@@ -140,7 +141,7 @@ pub fn run_readmitted<A: Algorithm>(
     run_application::<A>(seed, settings, adjust, application, None)
 }
 
-/// The operator's part in the shape of a run.
+/// The operator's part of a run's configuration.
 pub(super) struct Operation<A> {
     duties: Duties,
     prepare: Option<fn(&mut A)>,
@@ -195,8 +196,8 @@ impl<A: Algorithm> Operation<A> {
         (initial, initial + spare)
     }
 
-    /// Whether the groups of this seed may rest although the test has not asked for that.
-    pub(super) fn draw_rest(&self, seed: u64) -> Option<u8> {
+    /// Randomly enables quiescence for this seed, even if the test has not asked for it.
+    pub(super) fn draw_quiescence(&self, seed: u64) -> Option<u8> {
         let mut chance = Chance::new(seed, purpose::OPERATED_REST);
         (self.duties.mixes && chance.one_in(1, 3)).then(|| chance.below(4) as u8)
     }
@@ -204,7 +205,7 @@ impl<A: Algorithm> Operation<A> {
     /// Gives the nodes of `world` their disks and options. Returns their operator.
     ///
     /// # Errors
-    /// When the options of a node do not fit the initial members.
+    /// If a node's options are invalid for the initial members.
     pub(super) fn set_up(
         &self,
         seed: u64,
@@ -220,7 +221,7 @@ impl<A: Algorithm> Operation<A> {
             world.set_node_options(options)?;
         }
         let bootstrap = match chance.below(3) {
-            // Without rosters, a blank node cannot tell its peers that it is one.
+            // Without rosters, a node cannot tell its peers that its disk is blank.
             _ if !A::HAS_ROSTERS => BootstrapDisks::Recorded,
             0 => BootstrapDisks::Recorded,
             1 => BootstrapDisks::Learned,

@@ -10,7 +10,7 @@ use super::{
     faults::{Callback, Faults},
     operator::Operator,
     run::Settings,
-    workload::{Workload, refused_for_good},
+    workload::{Workload, permanent_rejection},
     world::{Step, World, purpose},
 };
 use crate::{
@@ -23,16 +23,16 @@ use core::time::Duration;
 
 const MILLI: u64 = 1_000_000;
 
-/// Operations that the healed core has to carry out for every client.
+/// Operations that the healed core must complete for every client.
 const OWED: u64 = 3;
 
-/// Stands in the place of a client in the numbers of an operator's requests.
+/// Replaces the client number in the IDs of an operator's requests.
 const OPERATOR: u64 = 0xffff;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
     Safety,
-    /// All operations have been requested; faults that must last go on.
+    /// All operations have been requested. Faults that need a minimum duration continue.
     Lingering,
     Liveness,
     Closing,
@@ -44,7 +44,7 @@ pub(super) enum Phase {
 /// The number of clients and their behaviour; times in nanoseconds.
 pub(crate) struct Clients {
     pub(crate) count: usize,
-    /// Mean pause between an answer and the next operation.
+    /// Mean pause between a response and the next operation.
     pub(crate) think: u64,
     /// Timeout of an operation.
     pub(crate) timeout: u64,
@@ -52,21 +52,22 @@ pub(crate) struct Clients {
 
 #[derive(Default)]
 struct Client {
-    /// The call under way and the node it was made to.
+    /// The pending call and its node.
     call: Option<(CallId, usize)>,
     /// The sequence of its newest call; zero while its session is being opened.
     sequence: u64,
     /// The body of that call.
     body: Bytes,
-    /// It sends that call again, because an earlier attempt may have been carried out, or still be.
+    /// The client is retrying that call, because an earlier attempt may have been executed, or
+    /// still may be.
     repeats: bool,
     /// It has a session, or the contract needs none.
     opened: bool,
     /// The node that it calls next.
     place: usize,
-    /// Operations carried out in the liveness phase.
+    /// Operations completed in the liveness phase.
     done: u64,
-    /// Refusals in a row: each doubles the pause before the next try.
+    /// Consecutive rejections. Each doubles the retry delay.
     refused: u32,
 }
 
@@ -76,45 +77,46 @@ struct Received {
     place: usize,
     only_reads: bool,
     answer: Option<Answer>,
-    /// A later call of the same kind that the node had carried out when this one's client gave up.
+    /// A later call of the same kind that the node had completed when this call's client gave up.
     overtaken_by: Option<CallId>,
 }
 
 pub(crate) struct Phases<A: Algorithm> {
     pub(crate) world: World<A>,
     pub(crate) faults: Faults,
-    /// Works in the safety phase.
+    /// Active in the safety phase.
     pub(super) operator: Option<Operator>,
     workload: Box<dyn Workload>,
     clients: Vec<Client>,
     behaviour: Clients,
     chance: Chance,
-    /// Draws which calls are repeated, in seeds whose clients do that.
+    /// Decides which calls are retried, in seeds whose clients retry.
     repeating: Option<Chance>,
     /// Operations that may still begin in the safety phase.
     left: u64,
     pub(super) phase: Phase,
-    /// How many nodes the core has at least.
+    /// The minimum size of the core.
     needed: usize,
     /// The healed nodes that clients call in the liveness phase.
     core: Vec<usize>,
     /// All healed nodes, in a run with an operator.
     healed: Vec<usize>,
-    /// False once the nodes with intact disks are no quorum.
+    /// False once the nodes with intact disks are not a quorum.
     owes_progress: bool,
     /// The committed index that every running member of each log has to reach.
     targets: Vec<(u16, Index)>,
-    /// For the run of all groups on these machines.
+    /// A request for the runner of all groups on these machines.
     pub(super) machine_request: Option<MachineRequest>,
     /// The closing operations that the first client has yet to request, each with its node.
     closing: Vec<(usize, Bytes)>,
-    /// Clients may repeat calls, and nodes have to answer them: on a replicated log, if the workload allows it.
+    /// Clients may retry calls, and nodes must respond to every call. True for a replicated log if
+    /// the workload allows it.
     has_sessions: bool,
-    /// The calls that nodes of the core have to answer, in order.
+    /// The calls to which nodes of the core must respond, in order.
     received: Vec<Received>,
     pub(crate) answered: u64,
     pub(crate) unknown: u64,
-    /// Why the service would never accept one of the operations.
+    /// Why the service permanently rejected an operation.
     refused: Option<Refusal>,
     calls: u32,
 }
@@ -225,7 +227,7 @@ impl<A: Algorithm> Phases<A> {
         let is_served = self.closing.is_empty() && self.clients.iter().all(|it| it.done >= OWED);
         if !is_served && self.owes_progress {
             let stuck = || self.stuck(settings.liveness);
-            return Err(self.refused.map_or_else(stuck, refused_for_good));
+            return Err(self.refused.map_or_else(stuck, permanent_rejection));
         }
         let mut judged = self.workload.judge()?;
         judged.extend(self.judge_members()?);
@@ -254,7 +256,7 @@ impl<A: Algorithm> Phases<A> {
         Ok(())
     }
 
-    /// Does what a step of the world calls for.
+    /// Handles the result of a step of the world.
     pub(super) fn follow(&mut self, step: Step) -> Result<(), Violation> {
         if let Step::Called(word) = step {
             self.called(Callback::read(word))?;
@@ -286,7 +288,7 @@ impl<A: Algorithm> Phases<A> {
 
     fn called(&mut self, callback: Callback) -> Result<(), Violation> {
         match callback {
-            Callback::Strike(source) => self.faults.strike(&mut self.world, source),
+            Callback::Inject(source) => self.faults.inject(&mut self.world, source),
             Callback::End(ending) => self.faults.ended(&mut self.world, ending),
             Callback::Client(client) => self.ask(client as usize),
             Callback::Timeout(client, call) => self.timeout(client as usize, call),
@@ -326,7 +328,7 @@ impl<A: Algorithm> Phases<A> {
         sound
     }
 
-    /// Heals `core`, and freezes everything else for ever.
+    /// Heals `core`, and leaves all other faults in place forever.
     fn heal(&mut self, core: Vec<usize>) -> Result<(), Violation> {
         let names: Vec<_> = core
             .iter()
@@ -346,8 +348,8 @@ impl<A: Algorithm> Phases<A> {
         Ok(())
     }
 
-    /// Checks that no node has left a call without any answer while it carried out a later one. Returns how many calls there
-    /// were.
+    /// Checks that no node left a call without a response while it completed a later one. Returns
+    /// the number of calls.
     fn check_answers(&self) -> Result<u64, Violation> {
         let mut unanswered = self.received.iter().filter(|call| call.answer.is_none());
         let overtaken = unanswered.find_map(|call| Some((call, call.overtaken_by?)));
@@ -368,9 +370,10 @@ impl<A: Algorithm> Phases<A> {
         Ok(self.received.len() as u64)
     }
 
-    /// The client of a call gives up. A call alone may wait for long: a node that leads no more learns what became of a
-    /// command when another one takes its place in the log. Reads need no place, so each call is compared with those of its
-    /// own kind. What comes later says nothing: a service may forget a call that was abandoned.
+    /// Records whether a call was overtaken when its client gives up. A long wait alone is legal: a
+    /// deposed leader learns a command's outcome only when another command takes its index. Reads
+    /// take no index, so a call is compared only with calls of its own kind. Later events prove
+    /// nothing, because a service may forget an abandoned call.
     fn gives_up(&mut self, id: CallId) {
         let Some(number) = self.received.iter().rposition(|call| call.id == id) else {
             return;

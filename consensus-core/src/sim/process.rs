@@ -131,7 +131,7 @@ impl<A: Protocol> Outlet<A::Message, A::Event> for Output<A> {
 pub(crate) struct Clock {
     world: u64,
     local: u64,
-    /// Local nanoseconds in a million of the world's.
+    /// Local nanoseconds per million nanoseconds of world time.
     rate: u64,
 }
 
@@ -196,7 +196,7 @@ pub(crate) struct Node<A: Algorithm> {
     pub(crate) id: NodeId,
     /// None: the node is down.
     pub(crate) process: Option<Process<A>>,
-    /// The present incarnation, or the last one.
+    /// The current or last incarnation.
     pub(crate) boot: Boot,
     pub(crate) disk: Disk<A::Record>,
     /// An operator keeps the node down.
@@ -206,7 +206,7 @@ pub(crate) struct Node<A: Algorithm> {
     pub(crate) paused: u32,
     /// Extra delay before every batch, in nanoseconds.
     pub(crate) slow: u64,
-    /// Raised by every start and every crash: events scheduled before are void.
+    /// Incremented by every start and crash, which invalidates earlier scheduled events.
     pub(crate) life: u32,
     /// The world's time at which the node's timers are checked next.
     pub(crate) armed: u64,
@@ -214,9 +214,10 @@ pub(crate) struct Node<A: Algorithm> {
     pub(crate) due: bool,
     /// A sync of records that no output waits for is scheduled.
     pub(crate) lazy: bool,
-    /// The node crashes after so many more batches that leave records unsynced; zero: it does not.
+    /// The node crashes after this many more batches that leave records unsynced; zero disables
+    /// this.
     pub(crate) trap: u32,
-    /// Syncs that ended, for measuring and for reclaiming.
+    /// Completed syncs, for measurements and for pacing reclaim requests.
     pub(crate) syncs: u64,
 }
 

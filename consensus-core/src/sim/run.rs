@@ -27,12 +27,12 @@ const MILLI: u64 = 1_000_000;
 /// The settings of a run, apart from the seed.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How many nodes; none: 3 to 7, as the seed draws.
+    /// The number of nodes. With `None`, the seed draws 3 to 7.
     pub nodes: Option<usize>,
     /// Operations of the safety phase.
     pub operations: u64,
-    /// The kinds of fault that may be drawn, out of [`KINDS`]. Default: all that are inside the algorithm's
-    /// assumptions.
+    /// The kinds of fault that may be drawn, out of [`KINDS`]. Default: all within the algorithm's
+    /// fault model.
     pub faults: Vec<FaultKind>,
     /// Keep every step of the trace.
     pub trace: bool,
@@ -68,20 +68,20 @@ pub struct Outcome {
     pub events: u64,
     /// Equal exactly when two runs took the same steps.
     pub trace_hash: u64,
-    /// Operations that were answered: done, or unknown.
+    /// Operations that ended, with a result or an unknown outcome.
     pub operations: u64,
     /// Operations of unknown outcome among them.
     pub unknown: u64,
-    /// Snapshots kept by their own node, and received from another.
+    /// The numbers of snapshots taken locally, and received from another node.
     pub snapshots: (u64, u64),
-    /// How often each kind of fault struck.
+    /// How often each kind of fault was injected.
     pub faults: BTreeMap<FaultKind, u64>,
     /// How often each property was checked.
     pub checks: BTreeMap<&'static str, u64>,
-    /// The property that does not hold.
+    /// The violated property.
     pub violation: Option<Violation>,
-    /// The property that does not hold, where that is [expected](Algorithm::EXPECTED): a fault outside the
-    /// algorithm's assumptions was requested by name, and struck.
+    /// The violated property, if that is [expected](Algorithm::EXPECTED): a fault outside the
+    /// algorithm's fault model was requested by name and injected.
     pub expected: Option<Violation>,
     /// Every step, if [`Settings::trace`] is set.
     pub trace: Vec<TraceEvent>,
@@ -125,8 +125,8 @@ pub fn run_watched<A: Algorithm>(
     run_application::<A>(seed, settings, adjust, application, watch).0
 }
 
-/// As [`run_watched`], on nodes whose hosts keep the promises of [`Protocol::may_rest`]. `prepare` is called with each
-/// protocol before its start, and allows it to rest.
+/// Like [`run_watched`], on hosts that meet the requirements of [`Protocol::may_rest`]. `prepare`
+/// is called with each protocol before its start, and enables quiescence.
 ///
 /// [`Protocol::may_rest`]: crate::Protocol::may_rest
 #[must_use]
@@ -147,13 +147,13 @@ pub fn run_hosted<A: Algorithm>(
     run_application::<A>(seed, settings, adjust, application, watch).0
 }
 
-/// The workload, service and host of a run, where they are not the usual ones of the algorithm's contract.
+/// Overrides of a run's workload, service and host.
 pub(super) struct Application<A: Algorithm> {
     pub(super) workload: Option<Box<dyn Workload>>,
     pub(super) serves: Option<Serves<A>>,
-    /// Hosts send signs of life, and protocols are prepared so.
+    /// If set, hosts send liveness probes, and each protocol is passed to this function.
     pub(super) prepare: Option<fn(&mut A)>,
-    /// An operator is at work.
+    /// If set, the run has an operator.
     pub(super) operation: Option<Operation<A>>,
 }
 
@@ -181,7 +181,7 @@ pub(super) fn run_application<A: Algorithm>(
     let mut options = draw_options::<A>(seed, &founders);
     adjust(&mut options);
     let needed = match application.workload {
-        // Only the operator knows which disks the group can do without.
+        // Only the operator knows which disks the group can afford to lose.
         _ if operation.is_some() => all,
         // Transfers concern all nodes, and in the end each has to report its accounts.
         None if A::CONTRACT == Contract::AtomicCommit => count,
@@ -208,7 +208,7 @@ pub(super) fn run_application<A: Algorithm>(
     world.trace = settings.trace.then(Vec::new);
     world.watch = watch;
     world.serves = application.serves;
-    // It is a kind of kill, at a place that only a state machine under test names.
+    // A crash at a point that the state machine under test marks counts as a kill.
     if world.serves.is_some() && faults.is_on(FaultKind::Kill) {
         world.crashes = Some(Chance::new(seed, purpose::CRASH));
     }
@@ -222,8 +222,8 @@ pub(super) fn run_application<A: Algorithm>(
             Err(e) => return refuse(outcome, &e),
         };
         operation.pace(seed, &mut clients);
-        world.rest_after = A::timeouts(&world.options).and(operation.draw_rest(seed));
-        if world.rest_after.is_some() {
+        world.quiesce_after = A::timeouts(&world.options).and(operation.draw_quiescence(seed));
+        if world.quiesce_after.is_some() {
             world.host(|_| {});
         }
     }
@@ -263,7 +263,7 @@ pub(super) fn draw_nodes(shape: &mut Chance, settings: &Settings) -> usize {
     settings.nodes.unwrap_or(drawn).max(1)
 }
 
-/// Kinds that are `outside` of the algorithm's assumptions strike only where they are asked for by name.
+/// Kinds `outside` the algorithm's fault model are injected only if requested by name.
 pub(super) fn draw_faults(
     seed: u64,
     settings: &Settings,
@@ -328,7 +328,8 @@ impl Outcome {
 
     /// The kinds of fault that the seed drew out of those allowed. None when the run never began.
     pub(super) fn drawn_faults(&self) -> Option<Vec<FaultKind>> {
-        // There is no field for them, because programs name all fields of this type.
+        // Parsed from text, because a new field would break code that lists all fields of this
+        // type.
         let (_, list) = self.drawn.rsplit_once(FAULTS)?;
         let words: Vec<&str> = list.trim_matches(['[', ']']).split(", ").collect();
         let is_drawn = |kind: &&FaultKind| words.contains(&&*format!("{kind:?}"));
@@ -357,7 +358,7 @@ pub(super) fn message(panic: &(dyn Any + Send)) -> String {
 
 pub(super) fn draw_world(shape: &mut Chance) -> WorldConfig {
     let mut up_to = |least: u64, most: u64| {
-        // Small numbers are as likely as large ones: uniform in the number of doublings.
+        // Roughly log-uniform, so that small values are as likely as large ones.
         let doublings = (most / least.max(1)).max(1).ilog2();
         let high = least << shape.below(u64::from(doublings) + 1);
         shape.within(least..=high.max(least))

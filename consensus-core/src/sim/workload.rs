@@ -55,13 +55,13 @@ pub trait Workload {
 }
 
 /// Whether the service will always reject such an operation.
-pub(super) const fn is_for_good(refusal: Refusal) -> bool {
+pub(super) const fn is_permanent(refusal: Refusal) -> bool {
     matches!(refusal, Refusal::TooLarge | Refusal::Malformed)
 }
 
 /// The violation for a command that the service never accepts. This is a bug in the test, not in
 /// the protocol.
-pub(super) fn refused_for_good(refusal: Refusal) -> Violation {
+pub(super) fn permanent_rejection(refusal: Refusal) -> Violation {
     Violation {
         property: "commands",
         detail: format!("the service takes no such command: {refusal}"),

@@ -1,31 +1,33 @@
 //! Direct I/O: appends to a file that bypass the page cache.
 //!
-//! A running node seldom reads its log or a snapshot. In the page cache they would only push out what is read often, and
-//! each byte would cost a fresh page and its write-back: more than half of the processor time of a long write. The disk gets
-//! the same blocks either way, and the file still has to be synced.
+//! A running node rarely reads its log or snapshots. In the page cache they would only evict hot
+//! data, and allocating and writing back the pages takes more than half of the CPU time of a large
+//! write. The disk gets the same blocks either way, and the file still has to be synced.
 
 use super::wal::{LogFile, write_all};
 use std::{boxed::Box, io, vec::Vec};
 
-/// Offsets, lengths and addresses of direct writes are multiples of this. Not the sector of 512 bytes, which most disks
-/// only emulate by reading the block around it first.
+/// The alignment of offsets, lengths and addresses in direct writes. Most disks only emulate
+/// 512-byte sectors, by read-modify-write of such a block.
 pub(super) const BLOCK: u64 = 4 << 10;
 const BLOCK_BYTES: usize = BLOCK as usize;
 
-/// Bytes of one write at most. The next one waits for it, so it has to be long against the latency of a disk on a network.
+/// Maximum size of one write. Writes are sequential, so each must be large enough to amortize the
+/// latency of a network disk.
 const WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// Appends to one file in whole blocks.
 pub(super) struct Appender {
-    /// None where the file system cannot do that.
+    /// `None` if the file system does not support direct I/O.
     file: Option<Box<dyn LogFile>>,
-    /// What the file has in the block in which it ends: that is written again with what follows.
+    /// The contents of the file's last, partial block, which the next append rewrites.
     tail: Vec<u8>,
     buffer: Blocks,
 }
 
 impl Appender {
-    /// `file` is opened for [direct writes](super::wal::FileSystem::open_direct), and holds nothing but `written` and zeros.
+    /// `file` must be open for [direct writes](super::wal::FileSystem::open_direct), and contain
+    /// only `written` followed by zeros.
     pub(super) fn new(file: Option<Box<dyn LogFile>>, written: &[u8]) -> Self {
         Self {
             file,
@@ -34,11 +36,13 @@ impl Appender {
         }
     }
 
-    /// Writes `pieces` at `offset`, where the last append ended, and zeros from their end up to `end`, a multiple of
-    /// [`BLOCK`]. False when the file system cannot: the caller writes this and all that follows through the page cache.
+    /// Writes `pieces` at `offset`, where the last append ended, and pads with zeros up to `end`, a
+    /// multiple of [`BLOCK`]. Returns false if direct I/O is unsupported; the caller must then use
+    /// the page cache for this and all later writes.
     ///
     /// # Errors
-    /// The system's. Any part may have been written, and the next append is at `offset` again.
+    /// Any I/O error. Any part may have been written, and the next append must start at `offset`
+    /// again.
     pub(super) fn append<'a>(
         &mut self,
         pieces: impl Iterator<Item = &'a [u8]>,
@@ -49,7 +53,7 @@ impl Appender {
             return Ok(false);
         };
         match self.write(&*file, pieces, offset, end) {
-            // It wants another alignment than it has said.
+            // The file system requires a different alignment than it reported.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
             written => {
                 self.file = Some(file);
@@ -95,12 +99,12 @@ impl Appender {
     }
 }
 
-/// What follows the last whole block.
+/// The bytes after the last whole block.
 fn last_block(bytes: &[u8]) -> &[u8] {
     &bytes[bytes.len() / BLOCK_BYTES * BLOCK_BYTES..]
 }
 
-/// Memory whose address is a multiple of [`BLOCK`]. It is kept from one write to the next.
+/// A reusable buffer that is aligned to [`BLOCK`].
 #[derive(Default)]
 struct Blocks(Vec<u8>);
 

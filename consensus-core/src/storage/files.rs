@@ -1,5 +1,5 @@
-//! File-system calls of the log and the snapshots. A call that a signal interrupts is repeated,
-//! whatever implements [`FileSystem`]; and where a folder cannot be synced, the error says what to do.
+//! File system calls of the log and the snapshot store. For any [`FileSystem`], interrupted calls
+//! are retried, and a directory that cannot be synced yields an error that names the remedy.
 
 use super::wal::{FileSystem, LogFile};
 use std::{
@@ -12,12 +12,12 @@ use std::{
     vec::Vec,
 };
 
-/// The calls of a [`FileSystem`], none of which ends with [`ErrorKind::Interrupted`].
+/// Wraps a [`FileSystem`] so that no call fails with [`ErrorKind::Interrupted`].
 #[derive(Clone, Copy)]
 pub(super) struct Files<'a>(pub(super) &'a dyn FileSystem);
 
-/// Calls again for as long as signals interrupt. File systems on a network or in user space pass a
-/// signal on where a local disk does not.
+/// Retries `call` while signals interrupt it. Unlike local disks, network and FUSE file systems can
+/// return `EINTR`.
 fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -27,8 +27,8 @@ fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// As [`uninterrupted`], for a call that takes a name away: one that was interrupted may have been
-/// carried out all the same, and then finds nothing the second time.
+/// Like [`uninterrupted`], for a call that removes a name. An interrupted call may have succeeded,
+/// in which case the retry finds no file.
 fn once(mut call: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     let mut interrupted = false;
     loop {
@@ -80,26 +80,26 @@ impl Files<'_> {
     }
 
     /// # Errors
-    /// `Unsupported`, with what to do about it, where the file system cannot do it at all.
+    /// `Unsupported`, with the remedy, if the file system cannot sync directories.
     pub(super) fn sync_dir(self, dir: &Path) -> io::Result<()> {
         uninterrupted(|| self.0.sync_dir(dir)).map_err(|error| match error.kind() {
-            // EINVAL and ENOSYS: CIFS, and the shared folders of virtual machines.
+            // EINVAL and ENOSYS: CIFS, and directories that a virtual machine shares with its host.
             ErrorKind::InvalidInput | ErrorKind::Unsupported => io::Error::new(
                 ErrorKind::Unsupported,
                 format!(
-                    "this file system cannot make the names in a folder durable ({error}), so a crash \
-                     could lose the log: choose a data folder on a local disk, such as ext4 or xfs"
+                    "this file system cannot sync a directory ({error}), so a crash \
+                     could lose the log: choose a data directory on a local disk, such as ext4 or xfs"
                 ),
             ),
             _ => error,
         })
     }
 
-    /// Makes the name of the folder `dir` durable. One that `existed` before has had its name for long: there a folder above it
-    /// that cannot be synced, as in a read-only image, or may not be read, is no reason to refuse it.
+    /// Makes the directory entry of `dir` durable. If `dir` already `existed`, its entry is old, so
+    /// a parent that is unreadable or cannot be synced, as in a read-only image, is not an error.
     ///
     /// # Errors
-    /// As [`sync_dir`](Self::sync_dir), with the folder that was to be synced.
+    /// Like [`sync_dir`](Self::sync_dir), with the path of the parent.
     pub(super) fn sync_parent(self, dir: &Path, existed: bool) -> Result<(), (PathBuf, io::Error)> {
         let Some(parent) = dir.parent() else {
             return Ok(());
@@ -122,18 +122,18 @@ impl Files<'_> {
         uninterrupted(|| self.0.lock_dir(dir))
     }
 
-    /// Bytes of the whole file system, if it reports them.
+    /// The size of the file system in bytes, if known.
     pub(super) fn capacity(self, dir: &Path) -> Option<u64> {
         uninterrupted(|| self.0.capacity(dir)).ok().flatten()
     }
 
-    /// Bytes that it can still take, if it reports them.
+    /// The free space in bytes, if known.
     pub(super) fn free(self, dir: &Path) -> Option<u64> {
         uninterrupted(|| self.0.free(dir)).ok().flatten()
     }
 }
 
-/// A file whose calls are repeated when a signal interrupts them.
+/// A file whose calls are retried when a signal interrupts them.
 struct Uninterrupted(Box<dyn LogFile>);
 
 impl LogFile for Uninterrupted {

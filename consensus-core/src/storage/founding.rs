@@ -1,9 +1,10 @@
-//! The founding file: a text file beside the log that says to which protocol and group a data folder belongs.
-//! Feature `wal`.
+//! The bootstrap ("founding") file: a text file beside the log that records the protocol and the
+//! initial members of a data directory. Feature `wal`.
 //!
-//! The log names its cluster, node and disk. It does not say which protocol wrote it, which nodes founded the
-//! group, or which disks they had. A node that is started with fewer founders would be a group of its own on
-//! the old promises; and a blank disk under an old number would vote as if that node had promised nothing.
+//! The log identifies its cluster, node and disk, but not its protocol, the group's initial members
+//! or their disk IDs. Without these, a node started with fewer initial members would form a
+//! separate group on its old promises, and a blank disk under an old node ID would vote as if that
+//! node had promised nothing.
 //!
 //! ```text
 //! format 1
@@ -14,12 +15,13 @@
 //! checksum 5c1d09e2
 //! ```
 //!
-//! A folder of the first release has no such file: its node writes one when it is started the next time.
+//! A directory of the first release has no such file. The node writes one at its next start.
 //!
-//! A node that hosts several groups keeps one such file for each, in folders of their own. There a line `removed 812`
-//! says that the records up to that number are of a replica that this node has given up: whoever comes after it must
-//! not keep its promises. Such a file is there before the first record of its group, and is never deleted: without it
-//! nothing says whether the records count.
+//! A node that hosts several groups keeps one such file per group, each in its own directory.
+//! There, `removed 812` means that the records up to LSN 812 belong to a replica that was removed
+//! from this node, and a later replica must not inherit its promises. The file is written before
+//! the group's first record and never deleted, because nothing else shows whether the records are
+//! valid.
 
 use super::{
     files::Files,
@@ -38,44 +40,47 @@ use std::{
 const FILE: &str = "founding";
 const FILE_NEW: &str = "founding.new";
 const FORMAT: u16 = 1;
-/// More than all 65,535 nodes that there can be need, each a founder with a disk: a host keeps those of all nodes that it
-/// has ever met.
+/// Enough to list all 65,535 possible nodes as initial members with disk IDs. A host keeps the disk
+/// ID of every node that it has ever met.
 const FILE_MAX: u64 = 4 << 20;
 
-/// What a data folder belongs to, as far as it is known.
+/// The contents of the bootstrap file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Founding {
-    /// The protocol that writes here; none before the first start.
+    /// The protocol that uses this directory; `None` before the first start.
     pub protocol: Option<String>,
-    /// The nodes that founded the group.
+    /// The initial members of the group.
     pub founders: Founders,
-    /// The disks that founders had when the group was founded, as far as they are known.
+    /// The known disk IDs of the initial members at bootstrap.
     pub disks: BTreeMap<NodeId, DiskId>,
-    /// Records up to this one belong to replicas of the group that were removed from this node. Zero: there was none.
+    /// Records up to this LSN belong to replicas that were removed from this node. Zero if there
+    /// were none.
     pub removed: Lsn,
 }
 
-/// The founders of a group.
+/// The initial members of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Founders {
     /// Not recorded yet: the next start records them.
     #[default]
     Unknown,
-    /// These. A start that names others is refused.
+    /// The recorded members. A start with different ones is rejected.
     Nodes(BTreeSet<NodeId>),
-    /// It is not known, and makes no difference: the log of a folder of the first release holds the membership.
+    /// Unknown but not needed: the directory is from the first release, and its log contains the
+    /// membership.
     InLog,
 }
 
 impl Founding {
-    /// Where a data folder has it.
+    /// The file's path in the data directory `dir`.
     #[must_use]
     pub fn file(dir: &Path) -> PathBuf {
         dir.join(FILE)
     }
 
-    /// Reads it from a data folder. None when the folder has none, or is not there.
+    /// Reads the file from a data directory. Returns `None` if the file or the directory does not
+    /// exist.
     ///
     /// # Errors
     /// [`OpenError::Damaged`], [`OpenError::Version`] or [`OpenError::Io`].
@@ -95,15 +100,16 @@ impl Founding {
         };
         let text = str::from_utf8(&bytes).unwrap_or_default();
         let damaged = |what: &str| {
-            let way_out = match is_alike(files, dir) {
-                // A node that the group has readmitted with another disk is no founder in its own file.
+            let remedy = match is_same_on_all_members(files, dir) {
+                // A node that was readmitted with a new disk is not an initial member in its own
+                // file.
                 true => {
                     ", and the other founders have the same file, which can be copied unless one of \
                      the two has replaced its disk"
                 }
                 false => "",
             };
-            let (file, what) = (file.clone(), [what, way_out].concat());
+            let (file, what) = (file.clone(), [what, remedy].concat());
             let (offset, lost) = (0, None);
             Damage {
                 file,
@@ -117,7 +123,7 @@ impl Founding {
             .rsplit_once("checksum ")
             .ok_or_else(|| damaged("it has no checksum"))?;
         if u32::from_str_radix(sum, 16) != Ok(crc32c::crc32c(body.as_bytes())) {
-            return Err(damaged("its checksum does not hold").into());
+            return Err(damaged("its checksum is wrong").into());
         }
         match Self::parse(body) {
             Ok(founding) => Ok(Some(founding)),
@@ -126,16 +132,17 @@ impl Founding {
                 found,
                 known: FORMAT,
             }),
-            Err(None) => Err(damaged("its lines make no sense").into()),
+            Err(None) => Err(damaged("it cannot be parsed").into()),
         }
     }
 
-    /// The error is the version, when that is why.
+    /// Fails with `Some(version)` for an unknown format version, and with `None` for malformed
+    /// text.
     fn parse(text: &str) -> Result<Self, Option<u16>> {
         let mut found = Self::default();
         let node = |word: &str| word.parse().map(NodeId).map_err(|_| None);
         for (number, line) in text.lines().enumerate() {
-            // The rest of the line: a protocol may have any name.
+            // Take the rest of the line, because a protocol name may contain spaces.
             if let Some(name) = line.strip_prefix("protocol ").filter(|_| number > 0) {
                 found.protocol = Some(name.to_owned());
                 continue;
@@ -162,7 +169,7 @@ impl Founding {
         Ok(found)
     }
 
-    /// Its text.
+    /// Serializes the file.
     fn text(&self) -> String {
         let mut text = String::new();
         let mut line = |line: core::fmt::Arguments<'_>| {
@@ -191,11 +198,10 @@ impl Founding {
         text
     }
 
-    /// Writes it into a data folder, in place of what was there. Durable when this returns; a crash leaves
-    /// the old one or the new one.
+    /// Atomically replaces the file in a data directory. It is durable when this returns.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn write(&self, files: &dyn FileSystem, dir: &Path) -> io::Result<()> {
         let files = Files(files);
         let (new, file) = (dir.join(FILE_NEW), Self::file(dir));
@@ -207,15 +213,15 @@ impl Founding {
             files.sync_dir(dir)
         };
         attempt().inspect_err(|_| {
-            // The next one writes over it otherwise.
+            // If this fails too, the next write overwrites the temporary file.
             let _ = files.remove(&new);
         })
     }
 }
 
-/// Whether the file in `dir` says the same at every founder. Where a node has several groups it may say that a replica was
-/// removed, which must not vote again.
-fn is_alike(files: &dyn FileSystem, dir: &Path) -> bool {
+/// Whether the file in `dir` is the same on every initial member. On a node with several groups it
+/// is not, because it may record a removed replica, which must not vote again.
+fn is_same_on_all_members(files: &dyn FileSystem, dir: &Path) -> bool {
     let names = Files(files).list(dir).unwrap_or_default();
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     has("identity") && !has("groups")

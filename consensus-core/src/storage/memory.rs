@@ -1,14 +1,13 @@
-//! A disk in memory that keeps nothing: for benchmarks that leave the disk out, and for nodes whose
-//! operator chose not to survive a crash.
+//! A disk that stores nothing, for benchmarks without I/O and for nodes that need not survive a
+//! crash.
 
 use super::{Append, Completion, Disk};
 use crate::{GroupId, Lsn};
 
-/// Calls every record durable at once, and keeps none.
+/// Reports every record as durable immediately, and discards it.
 ///
-/// The [`Completion`] is called from inside [`Disk::append`], on the caller's thread, before it
-/// returns. A node on this disk comes back empty: it must come back as another node (a new
-/// [`DiskId`](crate::DiskId)), never under its old name.
+/// The [`Completion`] is called synchronously from [`Disk::append`]. A node on this disk restarts
+/// empty, so it must rejoin with a new [`DiskId`](crate::DiskId), never under its old identity.
 #[derive(Debug)]
 pub struct MemoryDisk<C> {
     completion: C,

@@ -1,8 +1,8 @@
 //! The disk interface of a driver.
 //!
-//! A driver hands over encoded records in order and goes on; the disk reports through a
-//! [`Completion`] which of them are durable. One disk may serve several groups; each group numbers
-//! its own records.
+//! A driver submits encoded records in order without waiting, and the disk reports through a
+//! [`Completion`] which of them are durable. One disk may serve several groups, each with its own
+//! sequence of LSNs.
 
 #[cfg(feature = "wal")]
 mod direct;
@@ -24,18 +24,18 @@ use crate::{GroupId, Lsn};
 use alloc::{string::String, sync::Arc, vec::Vec};
 use bytes::Bytes;
 
-/// Records on their way to disk: one batch of one group.
+/// A batch of one group's records to be written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
     /// The group that it belongs to.
     pub group: GroupId,
-    /// The number of the first; the others follow without a gap.
+    /// The LSN of the first record. The others follow consecutively.
     pub first: Lsn,
     /// Each record's bytes, concatenated.
     pub bytes: Vec<u8>,
-    /// Where each record ends in `bytes`, ascending; as many as there are records.
+    /// The end offset of each record in `bytes`, ascending.
     pub ends: Vec<u32>,
-    /// Whether messages or events wait for them. Other records are written together with the next
+    /// Whether messages or events wait for these records. Lazy records are written with the next
     /// forced ones, or within 100 ms.
     pub forced: bool,
 }
@@ -53,8 +53,7 @@ impl Append {
         }
     }
 
-    /// The same, whose records are encoded into `buffer`: what it holds is discarded, the room it has
-    /// is used, such as that of [`Disk::buffer`].
+    /// Like [`new`](Self::new), but clears and reuses `buffer`, such as one from [`Disk::buffer`].
     #[must_use]
     pub fn in_buffer(group: GroupId, first: Lsn, mut buffer: Vec<u8>) -> Self {
         buffer.clear();
@@ -71,19 +70,19 @@ impl Append {
             .push(u32::try_from(self.bytes.len()).expect("a batch is bounded by the driver"));
     }
 
-    /// How many records.
+    /// The number of records.
     #[must_use]
     pub fn count(&self) -> usize {
         self.ends.len()
     }
 
-    /// The number of the last record; the one before `first` when there are none.
+    /// The LSN of the last record, or `first - 1` if the batch is empty.
     #[must_use]
     pub fn last(&self) -> Lsn {
         Lsn(self.first.0 + self.ends.len() as u64 - 1)
     }
 
-    /// The records with their numbers.
+    /// The records with their LSNs.
     pub fn iter(&self) -> impl Iterator<Item = (Lsn, &[u8])> + '_ {
         let mut start = 0;
         self.ends.iter().enumerate().map(move |(i, end)| {
@@ -94,32 +93,32 @@ impl Append {
     }
 }
 
-/// A record as it was found on disk.
+/// A record recovered from disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
     /// The group that it belongs to.
     pub group: GroupId,
-    /// Its number.
+    /// Its LSN.
     pub lsn: Lsn,
     /// Its bytes.
     pub bytes: Bytes,
 }
 
-/// Why a disk no longer takes records. After any of these but a full disk, nothing in this process
-/// is trusted again.
+/// Why a disk no longer accepts records. These failures are fatal for the process. A full disk is
+/// not a failure: see [`Completion::full`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiskFailure {
-    /// A write or a sync failed. The file system may have marked the lost pages clean, so a second
-    /// sync would report success wrongly: nothing is acknowledged, the node stops, and the next
-    /// start reads what is on disk.
+    /// A write or a sync failed. The kernel may have marked the lost pages clean, so a retried sync
+    /// would falsely succeed. Nothing more is acknowledged, the node stops, and the next start
+    /// reads the actual disk contents.
     #[error(
-        "{operation} of {file} failed: {reason}; the node stops, restart it when the disk is well"
+        "{operation} of {file} failed: {reason}; the node stops, restart it when the disk works again"
     )]
     Broken {
         /// `write`, `fdatasync`, …
         operation: &'static str,
-        /// Which file.
+        /// The file.
         file: String,
         /// The system's error message.
         reason: String,
@@ -137,16 +136,17 @@ pub enum DiskFailure {
     },
 }
 
-/// How a disk reports. Called on the disk's own thread; must not block.
+/// Receives a disk's reports. Called on the disk's thread; must not block.
 pub trait Completion: Send + 'static {
-    /// Every record of `group` up to `lsn` is on disk.
+    /// All records of `group` up to `lsn` are durable.
     fn durable(&self, group: GroupId, lsn: Lsn);
     /// Nothing more will become durable.
     fn failed(&self, failure: DiskFailure);
-    /// The disk is full (`true`): records wait in memory and are retried; or has room again.
+    /// The disk has become full (`true`), so records wait in memory and are retried; or it has
+    /// space again (`false`).
     fn full(&self, full: bool);
-    /// The system does not delete `file`, which nobody needs, for this `reason`. It is tried again, and told again only once
-    /// everything of the kind has been deleted.
+    /// The obsolete `file` could not be deleted, for this `reason`. Deletion is retried. A further
+    /// failure is reported only after all such files have been deleted.
     fn undeleted(&self, file: &str, reason: &str) {
         let _ = (file, reason);
     }
@@ -154,21 +154,21 @@ pub trait Completion: Send + 'static {
 
 /// A disk, from the driver's side. Dropping it writes and syncs what is pending and seals the log.
 pub trait Disk: Send + 'static {
-    /// Takes records in order and returns at once.
+    /// Queues records in order, without blocking.
     fn append(&mut self, append: Append);
-    /// Records of `group` before `before` will not be asked for again.
+    /// Releases the records of `group` before `before`, which will not be read again.
     fn release(&mut self, group: GroupId, before: Lsn);
-    /// Takes records that replace all earlier ones of their group, and returns at once: a crash leaves the earlier ones or
-    /// these, never both. So the old parts of a log can go although the group has no replica that would write anew what it
-    /// needs. False, and nothing is written, where the disk cannot do that, as by default.
+    /// Queues records that atomically replace all earlier ones of their group: a crash leaves
+    /// either the old or the new records. This frees old parts of the log when the group has no
+    /// running replica to rewrite its state. Returns false and writes nothing if unsupported, which
+    /// is the default.
     fn write_anew(&mut self, append: Append) -> bool {
         let _ = append;
         false
     }
-    /// Bytes handed over and not yet on disk. The driver stops reading from peers above a bound.
+    /// Bytes submitted but not yet durable. Above a limit, the driver stops reading from peers.
     fn backlog(&self) -> usize;
-    /// Whether records can be read again later. If not, the driver does not encode them, and hands over
-    /// empty ones.
+    /// Whether records are persisted. If not, the driver skips encoding and submits empty records.
     fn keeps(&self) -> bool {
         true
     }
@@ -181,18 +181,19 @@ pub trait Disk: Send + 'static {
     fn free(&self) -> Option<u64> {
         None
     }
-    /// A buffer for the next batch: of a batch that is on disk already, where the disk has one left.
-    /// Fresh memory costs a large batch as much as its checksum.
+    /// A buffer for the next batch, recycled from a written batch if possible. For a large batch,
+    /// fresh memory costs as much as the checksum.
     fn buffer(&mut self) -> Vec<u8> {
         Vec::new()
     }
-    /// The group's log is longer than the disk would like: the driver passes
-    /// [`Input::Reclaim`](crate::Input::Reclaim) with this number until it is released.
+    /// If the log is too long because of `group`, the LSN before which it should release its
+    /// records. The driver passes [`Input::Reclaim`](crate::Input::Reclaim) with this LSN until it
+    /// has.
     fn reclaim(&self, group: GroupId) -> Option<Lsn> {
         let _ = group;
         None
     }
-    /// How often it has synced; none where it does not count that.
+    /// The number of syncs, if the disk counts them.
     fn syncs(&self) -> Option<u64> {
         None
     }
@@ -200,10 +201,11 @@ pub trait Disk: Send + 'static {
     fn is_shared(&self) -> bool {
         false
     }
-    /// Bytes that the whole log takes, about; none where that is not known.
+    /// The approximate size of the whole log in bytes, if known.
     fn length(&self) -> Option<u64> {
         None
     }
-    /// Has release 0.1.0 refuse to open this log: soon, and before the next record is on disk. Default: ignored.
+    /// Marks the log so that release 0.1.0 refuses to open it. The mark is written soon, and before
+    /// the next record is durable. Default: ignored.
     fn forbid_downgrade(&mut self) {}
 }

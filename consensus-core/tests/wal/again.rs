@@ -1,4 +1,5 @@
-//! A second crash of the log: during recovery from the first one, and while recovered records are written anew.
+//! A second crash of the log: during recovery from the first, and while recovered records are
+//! rewritten.
 
 use crate::{
     exhaustive::every_crash,
@@ -57,10 +58,11 @@ fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
     every_crash(&history, 2)
 }
 
-/// P2, S2: the process is killed at any step, the operating system goes on, and a new process opens the log.
-/// Most of what it finds is only in the system's memory, and it reports all of it as durable. Then the power
-/// fails, at any step from there on, and takes any subset of what is not synced. Every record reported as
-/// durable survives. Records that fill their segment to its last byte have nothing behind them to cut.
+/// P2, S2: the process is killed at any step, the operating system keeps running, and a new process
+/// opens the log. Most of what it finds is only in the page cache, but it reports everything as
+/// durable. Then the power fails at any later step, and loses any subset of the unsynced writes.
+/// Every record reported as durable survives. This includes records that fill their segment
+/// exactly, so that recovery truncates nothing.
 #[test]
 fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_told() {
     let small = |lsn: u64| payload(lsn);
@@ -150,7 +152,7 @@ fn s3_rot_in_a_released_record_is_named_too() {
     assert_eq!(damage.lost, Some((GROUP, Lsn(3))));
 }
 
-/// S13: a disk that was wiped, completely or except for its empty folder, is refused.
+/// S13: a wiped disk is rejected, even if its empty directory remains.
 #[test]
 fn s13_a_wiped_disk_does_not_open() {
     let disk = FaultyDisk::default();

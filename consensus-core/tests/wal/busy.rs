@@ -1,4 +1,4 @@
-//! A log to which more comes during every sync.
+//! A log that receives more records during every sync.
 
 use crate::{
     faults::with,
@@ -34,7 +34,7 @@ impl Completion for Order {
     }
 }
 
-/// A leader whose own record waits for long gives up its office.
+/// A leader whose own record waits too long steps down.
 #[test]
 fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     let disk = formatted();
@@ -88,7 +88,7 @@ impl Completion for Busy {
     }
 }
 
-/// Otherwise the node refuses requests that write for as long as any come.
+/// Otherwise the node would reject writes for as long as the load lasts.
 #[test]
 fn a_busy_log_notices_that_its_disk_has_room_again() {
     let disk = formatted();
@@ -101,7 +101,7 @@ fn a_busy_log_notices_that_its_disk_has_room_again() {
     drop(wal);
     let told = busy.0.until("full", |told| !told.full.is_empty());
     with(&disk, |_| {});
-    // So many syncs take far longer than the log waits until it looks again.
+    // These syncs take far longer than the log's retry interval.
     let last = Lsn(told.durable().0 + 200_000);
     let told = busy.0.until("done", |told| {
         told.full.len() == 2 || told.durable() >= last

@@ -1,11 +1,11 @@
-//! Direct I/O: logs and snapshots are the same as those that went through the page cache, whatever fails.
+//! Direct I/O produces the same logs and snapshots as buffered I/O, under any failure.
 
 use crate::{
     exhaustive::every_crash,
     faulty_disk::{Failing, FaultyDisk},
     simulated::{fill, formatted, open, open_with, payload, recovered, segment},
     snapshots::{manifest, read, store, the_file},
-    support::{Folder, Reports, WHO, contents, put, quiet, record},
+    support::{Reports, TestDir, WHO, contents, put, quiet, record},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -45,7 +45,7 @@ fn the_files_are_those_of_a_log_without_direct_writes() {
             zero_ahead,
             ..quiet()
         };
-        // The last one wants more than the log gives it.
+        // The last disk requires a larger alignment than the log provides.
         let disks = [formatted(), direct(BLOCK), direct(2 * BLOCK)];
         for disk in &disks {
             let reports = Reports::default();
@@ -76,7 +76,8 @@ fn no_crash_loses_what_was_acknowledged() {
     assert!(every_crash(&disk.history(), 1) > 100);
 }
 
-/// The block in which the log ends is written again with the next group, also after the file was cut in it.
+/// The log's last partial block is rewritten with the next write group, even after a truncation
+/// within it.
 #[test]
 fn a_write_that_finds_the_disk_full_is_tried_again() {
     for nth in 1..=18 {
@@ -92,7 +93,7 @@ fn a_write_that_finds_the_disk_full_is_tried_again() {
     }
 }
 
-/// Only a refused alignment is a reason to try the page cache.
+/// Only a rejected alignment causes a fallback to the page cache.
 #[test]
 fn an_error_of_the_device_ends_the_log() {
     let disk = direct(BLOCK);
@@ -115,21 +116,21 @@ fn an_error_of_the_device_ends_the_log() {
 /// A backup tool or `cargo xtask wal` leaves pages in the cache that the log then writes past.
 #[test]
 fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
-    let folder = Folder::new("direct");
-    format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("direct");
+    format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 1 << 20,
         ..quiet()
     };
-    let mut opened = Wal::open(folder.path(), WHO, options, reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, options, reports.clone()).unwrap();
     for (lsn, bytes) in records() {
         opened.wal.append(record(lsn, &bytes));
-        std::fs::read(folder.path().join(format!("{:016x}.wal", 1))).unwrap();
+        std::fs::read(directory.path().join(format!("{:016x}.wal", 1))).unwrap();
         reports.until_durable(lsn);
     }
     drop(opened);
-    let opened = Wal::open(folder.path(), WHO, options, Reports::default()).unwrap();
+    let opened = Wal::open(directory.path(), WHO, options, Reports::default()).unwrap();
     assert!(contents(&opened.records) == records());
 }
 

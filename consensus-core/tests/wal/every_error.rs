@@ -186,9 +186,9 @@ fn a_signal_at_any_call_is_not_noticed() {
     met.needs(&[Operation::List]);
 }
 
-/// ST-14, S9: the disk is full from the nth call on and has space again a little later. Nothing is
-/// acknowledged too early, nothing is lost, and the node does not stop but goes on where it was. Only a sync
-/// that fails on a full disk is an error: it is unknown what it wrote.
+/// ST-14, S9: the disk is full from the nth call on, and has space again a little later. Nothing is
+/// acknowledged early or lost, and the node resumes without stopping. Only a sync that fails on a
+/// full disk is an error, because it is unknown what it wrote.
 #[test]
 fn st_14_a_disk_that_fills_up_at_any_call_goes_on_when_there_is_room() {
     let (mut met, mut images, mut full_at_start) = (Met::default(), 0, false);

@@ -66,7 +66,8 @@ fn st_09_no_crash_during_a_change_of_segment_loses_what_was_acknowledged() {
     assert!(cases > 250);
 }
 
-/// The same while the log begins to say that release 0.1.0 must not open it: version 2 at byte 12 of its file of identity.
+/// The same while the log is being marked as unreadable for release 0.1.0: version 2 at byte 12 of
+/// its identity file.
 #[test]
 fn no_crash_lets_the_first_release_open_what_it_must_not() {
     let disk = formatted();

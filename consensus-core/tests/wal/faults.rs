@@ -73,7 +73,7 @@ fn a_full_disk_loses_nothing_and_stops_nobody() {
     assert_eq!(recovered(&disk).unwrap(), 2);
 }
 
-/// Release 0.1.0 would open the log as long as byte 12 of its file of identity is 1.
+/// Release 0.1.0 would open the log as long as byte 12 of its identity file is 1.
 #[test]
 fn a_full_disk_takes_no_record_that_the_first_release_may_open() {
     let disk = formatted();
@@ -110,7 +110,7 @@ fn what_reclaims_room_can_be_written_on_a_full_disk() {
         put(&mut opened.wal, &reports, lsn, &payload(0));
     }
     let before = disk.names();
-    // The log uses the reserve now. Records still needed are written anew, and the others released.
+    // The log now uses the reserve. Live records are rewritten, and the others released.
     lsn += 1;
     put(&mut opened.wal, &reports, lsn, &payload(0));
     opened.wal.release(GROUP, Lsn(lsn));
@@ -125,7 +125,8 @@ fn what_reclaims_room_can_be_written_on_a_full_disk() {
     assert_eq!((told.full, told.failure), (vec![true, false], None));
 }
 
-/// A replica that is started again on a full disk is not told that its records are damaged: they are only not written yet.
+/// A replica that restarts on a full disk must not see its unwritten records reported as
+/// corruption.
 #[test]
 fn records_that_wait_for_room_are_no_damage() {
     let disk = formatted();
@@ -158,8 +159,8 @@ fn a_full_disk_does_not_keep_the_log_from_closing() {
     assert_eq!(recovered(&disk).unwrap(), 1);
 }
 
-/// What came after a record that found no room is not written either: the log would have a gap, and never open
-/// again.
+/// Records queued behind one that found no space are dropped too. Otherwise the log would have a
+/// gap, and never open again.
 #[test]
 fn a_log_closed_on_a_full_disk_has_no_gap() {
     let disk = formatted();
@@ -232,7 +233,7 @@ fn what_a_failed_sync_left_in_memory_is_written_anew_before_it_is_trusted() {
     opened.wal.append(record(2, &payload(2)));
     reports.until("broken", |told| told.failure.is_some());
     drop(opened);
-    // The process ends, and the operating system goes on.
+    // The process exits, and the operating system keeps running.
     let disk = disk.state().killed();
     let (opened, _) = open(&disk);
     assert_eq!(
@@ -244,7 +245,7 @@ fn what_a_failed_sync_left_in_memory_is_written_anew_before_it_is_trusted() {
     assert_eq!(recovered(&crashed).unwrap(), 2);
 }
 
-/// Three nodes whose data folders share a volume of 64 MiB start and go on, with the default options.
+/// Three nodes whose data directories share a 64 MiB volume start and run with the default options.
 #[test]
 fn three_nodes_have_room_on_a_small_volume() {
     let disk = FaultyDisk::default();
@@ -267,11 +268,11 @@ fn three_nodes_have_room_on_a_small_volume() {
     }
 }
 
-/// Some file systems refuse to sync a folder. The error suggests a solution, and the folder can be formatted
-/// once the sync works.
+/// Some file systems cannot sync a directory. The error names the remedy, and the directory can be
+/// formatted once the sync works.
 #[test]
-fn a_folder_that_cannot_be_synced_is_refused_with_the_way_out_and_left_as_it_was() {
-    let way_out = "choose a data folder on a local disk";
+fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchanged() {
+    let way_out = "choose a data directory on a local disk";
     let mut refused = 0;
     for nth in 1..=12 {
         let disk = FaultyDisk::default();
@@ -477,7 +478,8 @@ fn leftovers_of_a_crash_are_cleared_away() {
     assert!(!disk.names().contains(&dir().join("segment.new")));
 }
 
-/// Each start cuts the segment before to what it holds, so a node that is started often has many short ones.
+/// Each start truncates the previous segment to its contents, so frequent restarts leave many short
+/// segments.
 #[test]
 fn a_log_is_as_long_as_its_files() {
     let disk = formatted();

@@ -91,17 +91,17 @@ pub(crate) struct Faults {
     pub(crate) capacity: Option<u64>,
     /// This file cannot be read.
     pub(crate) unreadable: Option<PathBuf>,
-    /// This folder cannot be synced.
+    /// This directory cannot be synced.
     pub(crate) unsynced: Option<PathBuf>,
     /// No file is deleted.
     pub(crate) keeps_files: bool,
-    /// Somebody else deletes each file a moment earlier.
+    /// Another process deletes each file a moment earlier.
     pub(crate) deletes_before: bool,
-    /// Syncs do not end.
+    /// Syncs never complete.
     stall: bool,
     /// This sync fails. Later ones report success without effect.
     pub(crate) fail_sync: Option<usize>,
-    /// Writes and allocations, refused ones too.
+    /// The number of writes and allocations, including rejected ones.
     pub(crate) writes: usize,
     pub(crate) syncs: usize,
 }
@@ -115,9 +115,9 @@ pub(crate) struct State {
     locked: BTreeSet<PathBuf>,
     folders: BTreeSet<PathBuf>,
     pub(crate) faults: Faults,
-    /// Files can be opened for direct writes, which are refused unless they are aligned to so many bytes.
+    /// If set, direct writes are supported, and must be aligned to this many bytes.
     pub(crate) direct: Option<usize>,
-    /// How many of those it has taken.
+    /// The number of accepted direct writes.
     pub(crate) direct_writes: usize,
     /// The last record that the log acknowledged, kept with the state to be compared with it.
     pub(crate) acknowledged: u64,
@@ -138,13 +138,13 @@ impl FaultyDisk {
         Self(Arc::new((Mutex::new(state), Condvar::new())))
     }
 
-    /// Holds up all syncs from now on, or lets them go on.
+    /// Stalls or resumes all syncs.
     pub(crate) fn stall(&self, stall: bool) {
         self.state().faults.stall = stall;
         self.0.1.notify_all();
     }
 
-    /// The state, as soon as no sync is held up.
+    /// The state, once no sync is stalled.
     fn stalled(&self) -> MutexGuard<'_, State> {
         let state = self.state();
         let waited = self.0.1.wait_while(state, |state| state.faults.stall);
@@ -444,7 +444,7 @@ impl Drop for Lock {
     }
 }
 
-/// With the alignment that its writes need, if they are direct.
+/// An open file, with the required alignment if its writes are direct.
 struct FaultyFile(FaultyDisk, usize, Option<usize>);
 
 impl LogFile for FaultyFile {
@@ -516,7 +516,7 @@ impl LogFile for FaultyFile {
 
     fn allocate(&self, length: u64) -> io::Result<()> {
         let mut state = self.0.state();
-        // This disk knows no holes.
+        // This disk has no sparse files.
         if length as usize <= state.contents[self.1].live.len() {
             return Ok(());
         }

@@ -19,8 +19,8 @@ fn size(disk: &FaultyDisk) -> u64 {
     names.iter().map(|name| disk.bytes(name).len() as u64).sum()
 }
 
-/// A start takes the reserve. The next ones have only what the segment before gives back, and another program takes what
-/// they leave.
+/// The first start uses the reserve. Later starts have only the space that the previous segment
+/// frees, and another program takes whatever they leave.
 #[test]
 fn a_node_starts_again_and_again_on_a_full_disk() {
     const CAPACITY: u64 = 16 << 20;
@@ -63,7 +63,7 @@ fn released_segments_make_room_for_a_start() {
     assert!(!killed.names().contains(&segment(3)));
 }
 
-/// With no room at all the start is refused, and nothing is lost.
+/// With no space at all, the start fails and nothing is lost.
 #[test]
 fn a_start_without_any_room_is_refused() {
     let disk = formatted();

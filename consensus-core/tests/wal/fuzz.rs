@@ -39,8 +39,8 @@ fn edit(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
 
 /// Checks the inputs that are kept under `__fuzz__`.
 fn replay(name: &str, check: &dyn Fn(&[u8])) {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/wal/__fuzz__");
-    consensus_core::fuzz::replay(&format!("{folder}/{name}"), check);
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/wal/__fuzz__");
+    consensus_core::fuzz::replay(&format!("{directory}/{name}"), check);
 }
 
 #[test]

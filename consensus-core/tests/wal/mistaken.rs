@@ -6,7 +6,7 @@ use crate::{
         crashed, dir, fill, formatted, groups, open, open_with, payload, recovered, segment,
         stopped, try_open,
     },
-    support::{Folder, GROUP, Reports, WHO, put, quiet},
+    support::{GROUP, Reports, TestDir, WHO, put, quiet},
 };
 use consensus_core::{
     ClusterId, DiskId, Lsn, NodeId,
@@ -59,20 +59,20 @@ pub(crate) fn small() -> Options {
 /// record. Nothing is cut, and an inspection reports the same.
 #[test]
 fn st_03_rot_in_the_middle_is_named_and_never_cut() {
-    let folder = Folder::new("rot");
-    format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("rot");
+    format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(folder.path(), WHO, quiet(), reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();
     for lsn in 1..=4 {
         put(&mut opened.wal, &reports, lsn, b"precious");
     }
     drop(opened);
-    let file = folder.path().join("0000000000000001.wal");
+    let file = directory.path().join("0000000000000001.wal");
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[512 * 3 + 80] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     for _ in 0..2 {
-        let opened = Wal::open(folder.path(), WHO, quiet(), Reports::default());
+        let opened = Wal::open(directory.path(), WHO, quiet(), Reports::default());
         let Err(OpenError::Damaged(damage)) = opened else {
             panic!("opened a damaged log");
         };
@@ -85,13 +85,13 @@ fn st_03_rot_in_the_middle_is_named_and_never_cut() {
         );
     }
     assert_eq!(std::fs::read(&file).unwrap(), bytes);
-    let inspection = inspect(folder.path()).unwrap();
+    let inspection = inspect(directory.path()).unwrap();
     let flaw = inspection.segments[0].flaw.as_ref().unwrap();
     assert_eq!((flaw.offset, flaw.sealed), (512 * 3, true));
     assert!(matches!(inspection.problem, Some(OpenError::Damaged(_))));
 }
 
-/// S7: a disk that fails mostly does so in some places.
+/// S7: a failing disk usually fails only in some places.
 #[test]
 fn an_inspection_shows_the_segments_that_can_be_read() {
     let disk = segments(small(), 7);
@@ -196,7 +196,8 @@ fn st_10_an_older_copy_of_the_identity_is_refused() {
     assert!(why.contains("segment 2"), "{why}");
 }
 
-/// ST-10: a segment from an earlier use of the same folder replaces a newer one with the same number.
+/// ST-10: a segment from an earlier use of the same directory replaces a newer one with the same
+/// number.
 #[test]
 fn st_10_a_segment_of_another_branch_of_history_is_refused() {
     let image = crashed();

@@ -1,4 +1,5 @@
-//! What file systems other than ext4 do: refuse to delete, or to sync a folder that is not the log's own.
+//! Behaviour of file systems other than ext4: failing to delete a file, or to sync a parent
+//! directory.
 
 use crate::{
     faulty_disk::FaultyDisk,
@@ -13,7 +14,7 @@ use consensus_core::{
     },
 };
 
-/// A full ZFS refuses to delete for want of room. The file only takes some.
+/// A full ZFS cannot delete files. The leftover file only wastes space.
 #[test]
 fn a_segment_that_cannot_be_deleted_stops_nobody() {
     let disk = formatted();
@@ -28,7 +29,7 @@ fn a_segment_that_cannot_be_deleted_stops_nobody() {
     fill(&mut opened, &reports, last + 1..=last + 2);
     let told = reports.now();
     assert_eq!((told.failure, told.undeleted.len()), (None, 1));
-    // A start is not refused for it either.
+    // It does not prevent a start either.
     let killed = disk.state().killed();
     killed.state().faults.keeps_files = true;
     drop(try_open(&killed, &Reports::default()).expect("it starts"));
@@ -39,9 +40,9 @@ fn a_segment_that_cannot_be_deleted_stops_nobody() {
     assert!(!disk.names().contains(&segment(1)), "it was tried again");
 }
 
-/// The folder is mounted into a read-only image, whose own names need no sync.
+/// The directory is mounted into a read-only image, whose entries need no sync.
 #[test]
-fn a_folder_is_formatted_though_the_one_above_it_cannot_be_synced() {
+fn a_directory_is_formatted_though_its_parent_cannot_be_synced() {
     let disk = FaultyDisk::default();
     disk.create_dir(dir()).expect("it can be made");
     disk.state().faults.unsynced = dir().parent().map(Into::into);

@@ -2,7 +2,7 @@
 
 use crate::{
     simulated::{dir, fill, formatted, open, payload},
-    support::{Folder, GROUP, Reports, WHO, batch, contents, quiet},
+    support::{GROUP, Reports, TestDir, WHO, batch, contents, quiet},
 };
 use consensus_core::{
     GroupId, Lsn,
@@ -49,11 +49,11 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
 
 #[test]
 fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
-    let (folder, reports) = (Folder::new("read-back"), Reports::default());
-    wal::format(folder.path(), WHO).unwrap();
-    let mut opened = Wal::open(folder.path(), WHO, quiet(), reports.clone()).unwrap();
+    let (directory, reports) = (TestDir::new("read-back"), Reports::default());
+    wal::format(directory.path(), WHO).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();
     fill(&mut opened, &reports, 1..=3);
-    let place = &wal::places(folder.path()).unwrap()[1];
+    let place = &wal::places(directory.path()).unwrap()[1];
     let file = OpenOptions::new().write(true).open(&place.file).unwrap();
     file.write_all_at(&[0], place.offset).unwrap();
     let read = opened.wal.reader().unwrap().read(GROUP, Lsn(2));

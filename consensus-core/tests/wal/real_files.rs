@@ -2,7 +2,7 @@
 
 use crate::{
     snapshots::{chunks, manifest},
-    support::{Folder, GROUP, Reports, WHO, batch, contents, eventually, put, quiet, record},
+    support::{GROUP, Reports, TestDir, WHO, batch, contents, eventually, put, quiet, record},
 };
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, NodeId,
@@ -24,10 +24,10 @@ use std::{
 
 #[test]
 fn an_acknowledged_record_is_there_after_a_restart() {
-    let folder = Folder::new("restart");
-    let disk = format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("restart");
+    let disk = format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(folder.path(), WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(1), disk));
     assert!(opened.records.is_empty());
     put(&mut opened.wal, &reports, 1, b"one");
@@ -35,7 +35,13 @@ fn an_acknowledged_record_is_there_after_a_restart() {
     opened.wal.append(batch(GroupId(7), 1, &[b"other"]));
     drop(opened);
 
-    let opened = Wal::open(folder.path(), WHO, Options::default(), Reports::default()).unwrap();
+    let opened = Wal::open(
+        directory.path(),
+        WHO,
+        Options::default(),
+        Reports::default(),
+    )
+    .unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(2), disk));
     let (ours, others) = opened.records.split_at(4);
     let expected: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
@@ -50,10 +56,10 @@ fn an_acknowledged_record_is_there_after_a_restart() {
 
 #[test]
 fn a_record_that_nobody_waits_for_becomes_durable_by_itself() {
-    let folder = Folder::new("lazy");
-    format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("lazy");
+    format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(folder.path(), WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
     let mut lazy = record(1, b"lazy");
     lazy.forced = false;
     opened.wal.append(lazy);
@@ -62,23 +68,30 @@ fn a_record_that_nobody_waits_for_becomes_durable_by_itself() {
 }
 
 #[test]
-fn an_empty_folder_is_never_formatted_on_the_way() {
-    let folder = Folder::new("empty");
-    let open = || Wal::open(folder.path(), WHO, Options::default(), Reports::default());
+fn an_empty_directory_is_never_formatted_implicitly() {
+    let directory = TestDir::new("empty");
+    let open = || {
+        Wal::open(
+            directory.path(),
+            WHO,
+            Options::default(),
+            Reports::default(),
+        )
+    };
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
-    std::fs::create_dir(folder.path()).unwrap();
+    std::fs::create_dir(directory.path()).unwrap();
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
-/// Only the owner can read users' stored data. A folder that existed before keeps its mode.
+/// Only the owner can read stored user data. An existing directory keeps its mode.
 #[test]
-fn folders_and_files_are_readable_by_their_owner_alone() {
-    let folder = Folder::new("private");
+fn directories_and_files_are_readable_only_by_their_owner() {
+    let directory = TestDir::new("private");
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    std::fs::create_dir(folder.path()).unwrap();
-    std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
-    let data = folder.path().join("node/data");
+    std::fs::create_dir(directory.path()).unwrap();
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
+    let data = directory.path().join("node/data");
     format(&data, WHO).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(&data, WHO, Options::default(), reports.clone()).unwrap();
@@ -87,8 +100,8 @@ fn folders_and_files_are_readable_by_their_owner_alone() {
     let kept = snapshots.unwrap().keep(&manifest(1), chunks(1).into_iter());
     kept.unwrap();
     drop(opened);
-    assert_eq!(mode(folder.path()), 0o755);
-    let (mut dirs, mut files) = (vec![folder.path().join("node")], 0);
+    assert_eq!(mode(directory.path()), 0o755);
+    let (mut dirs, mut files) = (vec![directory.path().join("node")], 0);
     while let Some(dir) = dirs.pop() {
         assert_eq!(mode(&dir), 0o700, "{}", dir.display());
         for entry in std::fs::read_dir(dir).unwrap() {
@@ -105,59 +118,73 @@ fn folders_and_files_are_readable_by_their_owner_alone() {
 }
 
 #[test]
-fn a_folder_that_holds_something_is_not_formatted() {
-    let folder = Folder::new("twice");
-    format(folder.path(), WHO).unwrap();
-    let again = format(folder.path(), WHO);
+fn a_non_empty_directory_is_not_formatted() {
+    let directory = TestDir::new("twice");
+    format(directory.path(), WHO).unwrap();
+    let again = format(directory.path(), WHO);
     assert!(
         matches!(again, Err(FormatError::NotEmpty { .. })),
         "{again:?}"
     );
 }
 
-/// It is mounted as the data folder.
+/// The disk is mounted as the data directory.
 #[test]
 fn a_new_ext4_disk_counts_as_empty() {
-    let folder = Folder::new("lost-and-found");
-    std::fs::create_dir_all(folder.path().join("lost+found")).unwrap();
-    format(folder.path(), WHO).unwrap();
-    Wal::open(folder.path(), WHO, Options::default(), Reports::default()).unwrap();
+    let directory = TestDir::new("lost-and-found");
+    std::fs::create_dir_all(directory.path().join("lost+found")).unwrap();
+    format(directory.path(), WHO).unwrap();
+    Wal::open(
+        directory.path(),
+        WHO,
+        Options::default(),
+        Reports::default(),
+    )
+    .unwrap();
 }
 
 #[test]
 fn a_log_is_open_once_at_a_time() {
-    let folder = Folder::new("lock");
-    format(folder.path(), WHO).unwrap();
-    let open = || Wal::open(folder.path(), WHO, Options::default(), Reports::default());
+    let directory = TestDir::new("lock");
+    format(directory.path(), WHO).unwrap();
+    let open = || {
+        Wal::open(
+            directory.path(),
+            WHO,
+            Options::default(),
+            Reports::default(),
+        )
+    };
     let first = open().unwrap();
     let refused = open().map(drop).unwrap_err();
     assert!(matches!(refused, OpenError::Locked { .. }));
     // There may be no other process.
     let refused = refused.to_string();
     assert!(refused.contains("this process"), "{refused}");
-    // An operator has taken it for a leftover.
-    std::fs::remove_file(folder.path().join("lock")).unwrap();
+    // An operator has deleted the lock file as a leftover.
+    std::fs::remove_file(directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
     drop(first);
     let second = open().unwrap();
     assert_eq!(second.boot, Boot(2));
     drop(second);
-    // As an earlier release locks it.
-    let _earlier = RealFileSystem.lock(&folder.path().join("lock")).unwrap();
+    // Lock only the file, as earlier releases do.
+    let _earlier = RealFileSystem.lock(&directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
 }
 
-/// `rsync -S`, `tar -S` and backup programs make a hole of zeros. A full disk would find out that there is no reserve.
+/// `rsync -S`, `tar -S` and backup programs turn zeros into holes, so the reserve would have no
+/// space when the disk fills.
 #[test]
 fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
-    let folder = Folder::new("hole");
-    format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("hole");
+    format(directory.path(), WHO).unwrap();
     let start = || {
-        let opened = Wal::open(folder.path(), WHO, quiet(), Reports::default());
+        let opened = Wal::open(directory.path(), WHO, quiet(), Reports::default());
         drop(opened.unwrap());
     };
     start();
-    let reserve = folder.path().join("reserve");
+    let reserve = directory.path().join("reserve");
     let found = || std::fs::metadata(&reserve).unwrap();
     let has_room = |found: &Metadata| found.blocks() * 512 >= found.len();
     let before = found();
@@ -167,18 +194,18 @@ fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
     start();
     let after = found();
     assert_eq!(after.len(), before.len());
-    // Some file systems set no room aside.
+    // Some file systems do not preallocate.
     assert_eq!(has_room(&after), has_room(&before));
 }
 
-/// Release 0.1.0 opens a log only if its file of identity has version 1, at byte 12.
+/// Release 0.1.0 opens a log only if its identity file has version 1, at byte 12.
 #[test]
 fn a_log_that_the_first_release_must_not_open_says_so_before_the_next_record() {
-    let folder = Folder::new("downgrade");
-    format(folder.path(), WHO).unwrap();
-    let version = || std::fs::read(folder.path().join("identity")).unwrap()[12];
+    let directory = TestDir::new("downgrade");
+    format(directory.path(), WHO).unwrap();
+    let version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
     let reports = Reports::default();
-    let mut opened = Wal::open(folder.path(), WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
     put(&mut opened.wal, &reports, 1, b"one");
     assert_eq!(version(), 1);
     opened.wal.forbid_downgrade();
@@ -186,33 +213,44 @@ fn a_log_that_the_first_release_must_not_open_says_so_before_the_next_record() {
     assert_eq!(version(), 2);
     drop(opened);
 
-    let opened = Wal::open(folder.path(), WHO, Options::default(), Reports::default()).unwrap();
+    let opened = Wal::open(
+        directory.path(),
+        WHO,
+        Options::default(),
+        Reports::default(),
+    )
+    .unwrap();
     assert_eq!(opened.durable(GROUP), Lsn(2));
     drop(opened);
     assert_eq!(version(), 2, "a restart has forgotten it");
 }
 
-/// A database prepares something before there is a record of it.
+/// A database may prepare a transaction before the log has a record of it.
 #[test]
 fn a_log_without_a_new_record_says_too_that_the_first_release_must_not_open_it() {
-    let folder = Folder::new("downgrade-idle");
-    format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("downgrade-idle");
+    format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(folder.path(), WHO, Options::default(), reports).unwrap();
+    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports).unwrap();
     opened.wal.forbid_downgrade();
-    let identity = folder.path().join("identity");
+    let identity = directory.path().join("identity");
     eventually("said", || std::fs::read(&identity).unwrap()[12] == 2);
 }
 
 #[test]
 fn another_node_does_not_open_the_log() {
-    let folder = Folder::new("foreign");
-    format(folder.path(), WHO).unwrap();
+    let directory = TestDir::new("foreign");
+    format(directory.path(), WHO).unwrap();
     let other = Identity {
         node: NodeId(4),
         ..WHO
     };
-    let opened = Wal::open(folder.path(), other, Options::default(), Reports::default());
+    let opened = Wal::open(
+        directory.path(),
+        other,
+        Options::default(),
+        Reports::default(),
+    );
     let Err(OpenError::Foreign { what, .. }) = opened else {
         panic!("opened another node's log");
     };
@@ -222,11 +260,12 @@ fn another_node_does_not_open_the_log() {
 /// A restore reads the file once for each node. A scheduled backup may replace it meanwhile.
 #[test]
 fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
-    let folder = Folder::new("replaced");
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), folder.path(), WHO.cluster).unwrap();
+    let directory = TestDir::new("replaced");
+    let store =
+        SnapshotStore::open(Arc::new(RealFileSystem), directory.path(), WHO.cluster).unwrap();
     let keep = |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
     let file = |index| {
-        let names = std::fs::read_dir(folder.path()).unwrap();
+        let names = std::fs::read_dir(directory.path()).unwrap();
         let mut paths = names.map(|name| name.unwrap().path());
         let start = format!("{index:016x}");
         let is_it = |path: &PathBuf| path.to_string_lossy().contains(&start);
@@ -234,7 +273,7 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     };
     keep(1, chunks(1));
     keep(2, [chunks(2), chunks(2)].concat());
-    // As long as the first, chunk by chunk.
+    // The same chunk sizes as the first.
     keep(3, chunks(3));
     let first = Backup::verify(&file(1)).unwrap();
     let read = || first.chunks().unwrap().collect::<Result<Vec<_>, _>>();
@@ -249,8 +288,8 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
 /// A host keeps the disks of all nodes that it has ever met.
 #[test]
 fn the_founding_file_has_room_for_every_node() {
-    let folder = Folder::new("met");
-    std::fs::create_dir(folder.path()).unwrap();
+    let directory = TestDir::new("met");
+    std::fs::create_dir(directory.path()).unwrap();
     let mut founding = Founding::default();
     let nodes = (1..=u16::MAX).map(NodeId);
     founding.disks = nodes
@@ -258,8 +297,8 @@ fn the_founding_file_has_room_for_every_node() {
         .map(|node| (node, DiskId(u128::MAX)))
         .collect();
     founding.founders = Founders::Nodes(nodes.collect());
-    founding.write(&RealFileSystem, folder.path()).unwrap();
-    let read = Founding::read(&RealFileSystem, folder.path());
+    founding.write(&RealFileSystem, directory.path()).unwrap();
+    let read = Founding::read(&RealFileSystem, directory.path());
     assert!(read.unwrap() == Some(founding));
 }
 
@@ -278,7 +317,7 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
         std::fs::rename(copy, data).unwrap();
     };
     let accidents: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
-    let folder = Folder::new("displaced");
+    let directory = TestDir::new("displaced");
     let options = Options {
         segment_bytes: 64 << 10,
         ..Options::default()
@@ -286,7 +325,9 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
     let mut logs = Vec::new();
     for (number, accident) in accidents.into_iter().enumerate() {
         for needs_new_segment in [false, true] {
-            let data = folder.path().join(format!("{number}-{needs_new_segment}"));
+            let data = directory
+                .path()
+                .join(format!("{number}-{needs_new_segment}"));
             format(&data, WHO).unwrap();
             let reports = Reports::default();
             let mut opened = Wal::open(&data, WHO, options, reports.clone()).unwrap();

@@ -1,4 +1,4 @@
-//! When a log that is long asks its group to write anew what is alive.
+//! When a long log asks its group to rewrite its live records.
 
 use crate::{
     faults::with,
@@ -53,7 +53,7 @@ impl Registers {
         self.newest[register] = self.last;
     }
 
-    /// Does what the log asks for, if it does.
+    /// Serves the log's reclaim request, if there is one.
     fn reclaim(&mut self) -> bool {
         let Some(before) = self.opened.wal.reclaim(GROUP) else {
             return false;
@@ -71,7 +71,8 @@ impl Registers {
     }
 }
 
-/// More is alive than the log may have segments: it is written anew when as much has come, and not for ever.
+/// The live data exceeds the segment limit. It is rewritten only after as much new data has
+/// arrived, not continuously.
 #[test]
 fn a_log_whose_records_are_all_alive_is_not_written_anew_again_and_again() {
     let mut registers = Registers::new(&formatted());
@@ -86,7 +87,7 @@ fn a_log_whose_records_are_all_alive_is_not_written_anew_again_and_again() {
     assert!(written > 4, "asked after {written} writes");
 }
 
-/// Only what was written anew counts as alive, and not what came until the group could let go of it.
+/// Only rewritten records count as live, not those that arrived before the release.
 #[test]
 fn a_late_release_leaves_no_long_log() {
     let mut registers = Registers::new(&formatted());
@@ -102,7 +103,7 @@ fn a_late_release_leaves_no_long_log() {
     assert!(asked > 0, "a hundred dead records stay");
 }
 
-/// On a full disk any room helps.
+/// On a full disk, any freed space helps.
 #[test]
 fn a_full_disk_asks_for_reclaiming_all_the_same() {
     let disk = formatted();
@@ -116,8 +117,8 @@ fn a_full_disk_asks_for_reclaiming_all_the_same() {
     with(&disk, |_| {});
 }
 
-/// A group that is not written any more keeps the oldest segment, until its records are copied to the end of the log. They
-/// are all there after any crash, and once.
+/// An inactive group pins the oldest segment until its records are copied to the end of the log.
+/// After any crash, each record is there exactly once.
 #[test]
 fn no_crash_loses_records_that_are_written_anew_or_brings_the_old_ones_back() {
     let disk = formatted();
@@ -171,7 +172,7 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_written_anew() 
     go_on(&mut opened, &|opened| opened.wal.reclaim(SILENT).is_some());
     assert!(disk.names().contains(&segment(1)));
 
-    // The other group is too long for that, and takes nothing from this one.
+    // The other group exceeds the limit, which does not affect this one.
     let lasts = BTreeMap::from([(SILENT, Lsn(2)), (GROUP, Lsn(1))]);
     let read = |most| {
         let mut read = read_short_groups(&disk, dir(), &lasts, most).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::{
     faulty_disk::FaultyDisk,
-    support::{Folder, WHO},
+    support::{TestDir, WHO},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -157,7 +157,7 @@ fn a_full_disk_leaves_nothing_behind_and_costs_nothing_kept() {
     assert_eq!(read(&store, 9).unwrap(), chunks(9));
 }
 
-/// Another is tried after some more commands, and each attempt would leave its part.
+/// The snapshot is retried after more commands, and each attempt would leave a partial file.
 #[test]
 fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     let disk = FaultyDisk::default();
@@ -173,9 +173,9 @@ fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     assert_eq!(disk.names(), before);
 }
 
-/// A replica was started again before the writer of the one before had given its snapshot up.
+/// A replica restarted before its predecessor's writer had abandoned its snapshot.
 #[test]
-fn an_unfinished_snapshot_may_go_while_the_folder_is_opened() {
+fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
     let disk = FaultyDisk::default();
     kept(&disk, 5);
     drop(
@@ -187,7 +187,7 @@ fn an_unfinished_snapshot_may_go_while_the_folder_is_opened() {
     assert_eq!(disk.names().len(), 1);
 }
 
-/// Nobody waits for its disk either.
+/// Abandoning it therefore does not wait for the disk.
 #[test]
 fn a_snapshot_that_is_given_up_is_not_synced() {
     let disk = FaultyDisk::default();
@@ -220,7 +220,7 @@ fn a_snapshot_goes_when_the_log_rests_on_a_newer_one_and_nobody_reads_it() {
     assert_eq!(store.retire_before(manifest(11).id), Ok(0));
 }
 
-/// A full ZFS refuses for want of room, and a file may be in use on a share.
+/// A full ZFS cannot delete files, and a file on a network share may be in use.
 #[test]
 fn a_file_that_cannot_be_deleted_stops_nothing_and_goes_later() {
     let disk = FaultyDisk::default();
@@ -244,7 +244,7 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_goes_later() {
     assert_eq!(disk.names().len(), 2, "{:?}", disk.names());
 }
 
-/// Its disk has damaged it since it was written, and the log rests on it.
+/// The file was corrupted after it was written, and the log depends on it.
 #[test]
 fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     let disk = FaultyDisk::default();
@@ -262,7 +262,8 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     };
     let kept = store.keep(&again, chunks(5).into_iter()).unwrap();
     assert_eq!(kept.id, manifest(5).id);
-    // Other nodes tell them apart by their sizes, and continue no copy of the first with bytes of the second.
+    // Other nodes tell the two apart by size, and so never resume a copy of the first with bytes of
+    // the second.
     assert_ne!(kept.size, first.size);
     assert_eq!(kept.size, disk.bytes(&file).len() as u64);
     assert_eq!(store.verify_again(kept.id), Ok(()));
@@ -341,8 +342,8 @@ fn another_clusters_snapshot_is_refused() {
 
 #[test]
 fn real_files_keep_a_snapshot_too() {
-    let folder = Folder::new("snapshots");
-    let dir = folder.path().join("snapshots");
+    let directory = TestDir::new("snapshots");
+    let dir = directory.path().join("snapshots");
     let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, WHO.cluster).unwrap();
     let large: Vec<Bytes> = (0..30u8).map(|i| vec![i; 400 << 10].into()).collect();
     open()

@@ -1,4 +1,4 @@
-//! Test helpers: a disk report that can be waited for, and a temporary folder.
+//! Test helpers: disk reports that can be awaited, and a temporary directory.
 
 use consensus_core::{
     ClusterId, GroupId, Lsn, NodeId,
@@ -48,7 +48,7 @@ impl Reports {
         self.0.1.notify_all();
     }
 
-    /// Waits until `done`. The minute's timeout is for a broken log to fail, not a bound for a working one.
+    /// Waits until `done`. The one-minute timeout only guards against a hang.
     pub(crate) fn until(&self, what: &str, done: impl Fn(&Told) -> bool) -> Told {
         let told = self.0.0.lock().expect("no panic under the lock");
         let minute = Duration::from_secs(60);
@@ -91,7 +91,7 @@ impl Completion for Reports {
     }
 }
 
-/// Waits for something of which the log reports nothing.
+/// Polls for a condition that the log does not report.
 pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     while !holds() {
@@ -136,10 +136,10 @@ pub(crate) fn quiet() -> Options {
     }
 }
 
-/// A folder under the system's folder for temporary files.
-pub(crate) struct Folder(PathBuf);
+/// A temporary directory.
+pub(crate) struct TestDir(PathBuf);
 
-impl Folder {
+impl TestDir {
     pub(crate) fn new(name: &str) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let next = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -154,7 +154,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// One acceptance decides, and all three nodes are asked by the next leader.
+/// One acceptance decides, so the next leader needs promises from all three nodes.
 fn one_accepts() -> Options {
     Options {
         phase1: Some(3),
@@ -16,7 +16,7 @@ fn one_accepts() -> Options {
     }
 }
 
-/// What was reported at both nodes is the same.
+/// Asserts that both nodes delivered the same entries.
 fn assert_agreement(cluster: &Cluster, one: u16, other: u16) {
     let held = cluster.told(one);
     for (slot, command) in cluster.told(other) {
@@ -28,7 +28,8 @@ fn assert_agreement(cluster: &Cluster, one: u16, other: u16) {
     }
 }
 
-/// The leader alone holds an acknowledged command. With majorities, another node would do without the leader's promise.
+/// Only the leader holds an acknowledged command. A node that uses majorities could be elected
+/// without the leader's promise.
 #[test]
 fn a_node_with_other_quorum_sizes_does_not_lead() {
     let mut cluster = Cluster::new(3, one_accepts());
@@ -55,7 +56,7 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     }
     assert!(cluster.leaders().is_empty());
 
-    // With the sizes of the others it takes part again.
+    // With the same sizes as the others, it participates again.
     let disk = cluster.stop(others[0]);
     cluster.start(others[0], disk);
     cluster.heal();
@@ -115,7 +116,7 @@ fn a_majority_may_be_named() {
     assert_eq!(cluster.told(1), cluster.told(leader));
 }
 
-/// It names no settings in its heartbeats, and sends back those of others as a part of the round.
+/// Its heartbeats carry no settings, and it echoes those of others as part of the round.
 #[test]
 fn a_node_of_the_first_release_takes_part() {
     let mut cluster = Cluster::new(3, one_accepts());

@@ -1,4 +1,5 @@
-//! A voter that is far behind: what the leader neither hands over to it nor leaves to it alone, and what it keeps for it.
+//! A voter that lags far behind: leadership transfers, membership changes, and the slots retained
+//! for it.
 
 use crate::cluster::{Cluster, members};
 use consensus_core::{
@@ -10,7 +11,8 @@ use std::time::Duration;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Node 1 leads. These nodes were away for two hundred commands, and get them over slow links: it takes seconds.
+/// Node 1 leads. The nodes in `behind` missed two hundred commands, and take seconds to catch up
+/// over slow links.
 fn with_nodes_behind(count: u16, behind: &[u16]) -> Cluster {
     let options = Options {
         alpha: 8,
@@ -76,7 +78,7 @@ fn leadership_goes_to_the_voter_that_has_everything() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// It would first have to learn what it lacks, and all commands would wait for that.
+/// It would have to catch up first, which would block all commands.
 #[test]
 fn a_named_target_leads_once_it_has_caught_up() {
     let mut cluster = with_nodes_behind(3, &[3]);
@@ -91,7 +93,7 @@ fn a_named_target_leads_once_it_has_caught_up() {
     assert_eq!(successors(&cluster, before), [3]);
 }
 
-/// The operator stops what is removed, and its disk may be thrown away.
+/// The operator stops a removed node, and may discard its disk.
 #[test]
 fn the_voters_that_have_the_data_cannot_all_be_removed() {
     let mut cluster = with_nodes_behind(5, &[4, 5]);

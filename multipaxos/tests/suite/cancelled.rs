@@ -1,4 +1,4 @@
-//! Requests that wait at a leader, and those that the application no longer waits for.
+//! Requests that are pending at a leader, and their cancellation.
 
 use crate::cluster::{Cluster, member};
 use consensus_core::{
@@ -20,7 +20,7 @@ fn refusals(cluster: &Cluster, leader: u16) -> Vec<Reason> {
     refused.collect()
 }
 
-/// Three nodes whose leader has one slot under way at most.
+/// Three nodes whose leader has at most one slot in flight.
 fn led() -> (Cluster, u16) {
     let options = Options {
         alpha: 2,
@@ -32,7 +32,7 @@ fn led() -> (Cluster, u16) {
     (cluster, leader)
 }
 
-/// Asks, and cancels that if so wanted.
+/// Submits a request, and optionally cancels it.
 fn ask(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
     cluster.ask(leader, request);
     if cancels {
@@ -62,7 +62,7 @@ fn a_change_of_members_that_never_got_a_slot_is_rejected() {
     }
 }
 
-/// The token may name another request by then, which would be taken for not done.
+/// The token may have been reused by then, and that request would appear to have failed.
 #[test]
 fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported() {
     for (cancels, expected) in [(false, vec![Reason::TransferFailed]), (true, vec![])] {

@@ -169,8 +169,8 @@ fn a_leader_that_reaches_no_quorum_steps_down_and_says_so() {
     assert_eq!(cluster.leaders().len(), 1);
 }
 
-/// What the leader has trimmed it can no longer propose to an acceptor that missed it; what comes
-/// after it can.
+/// The leader cannot resend trimmed slots to an acceptor that missed them, but can send it later
+/// ones.
 #[test]
 fn an_acceptor_that_fell_behind_what_is_trimmed_takes_part_again() {
     let options = Options {
@@ -201,7 +201,7 @@ fn an_acceptor_that_fell_behind_what_is_trimmed_takes_part_again() {
     };
     cluster.ask(leader, Request::SnapshotTaken(Box::new(manifest)));
     assert_eq!(cluster.status(leader).base, Index(4));
-    // The answer to the first accept comes late: the second is what would go out next.
+    // The response to the first accept arrives late, when the second would be sent next.
     let late = Message::Accepted {
         ballot: cluster.status(leader).promised,
         first: Index(1),
@@ -217,7 +217,7 @@ fn an_acceptor_that_fell_behind_what_is_trimmed_takes_part_again() {
     assert_eq!(cluster.status(leader).chosen, Index(5));
 }
 
-/// A preferred node that did not answer was offered leadership again and again.
+/// Regression: leadership was repeatedly offered to an unresponsive preferred node.
 #[test]
 fn a_leader_shows_which_nodes_it_hears() {
     let (mut cluster, leader) = settled(3);

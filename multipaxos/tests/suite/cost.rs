@@ -22,7 +22,7 @@ fn candidate(count: u16) -> Cluster {
     cluster
 }
 
-/// Node 1 leads, no other node tries to, and nothing is under way.
+/// Node 1 leads, no other node campaigns, and nothing is in flight.
 fn led(count: u16) -> Cluster {
     let mut cluster = candidate(count);
     cluster.run(Duration::from_millis(20));
@@ -61,7 +61,7 @@ fn a_lone_batch_costs_three_messages_a_peer_and_one_write_a_node() {
     }
 }
 
-/// What it is told before can wait.
+/// The earlier events can be deferred.
 #[test]
 fn an_application_is_woken_for_a_command_when_it_is_chosen() {
     let mut cluster = led(3);
@@ -114,7 +114,7 @@ fn sent_over_slow_links(millis: u64) -> f64 {
     panic!("24 commands did not get through in the time of 240");
 }
 
-/// What is on its way is not sent again, or a link that is slow gets slower until nothing arrives.
+/// Data in flight is not resent. Otherwise a slow link would get slower until nothing arrives.
 #[test]
 fn large_commands_cross_slow_links_about_once() {
     for millis in [10, 100, 1_000] {

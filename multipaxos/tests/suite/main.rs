@@ -1,4 +1,4 @@
-//! The tests of Multi-Paxos: one program, because what they share takes longest to compile.
+//! The tests of Multi-Paxos, in one binary because their shared code dominates compile time.
 
 mod agreed;
 mod behind;

@@ -67,7 +67,7 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
         .explore()
 }
 
-/// At most this many messages are under way, so that the space ends.
+/// Bounds the messages in flight, so that the state space is finite.
 const NARROW: Bounds = Bounds {
     crashes: 0,
     alarms: 0,
@@ -83,8 +83,8 @@ fn two_leaders_agree() {
     found.assert_complete("two leaders", 10_000, &[]);
 }
 
-/// Nodes 2 and 3 have blank disks, while the membership that all three know means the lost ones.
-/// Nodes 1 and 2 are asked to lead.
+/// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
+/// ones. Nodes 1 and 2 are asked to lead.
 fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {

@@ -118,8 +118,7 @@ fn a_stable_leader_prepares_once() {
     assert_eq!(cluster.told(3).len(), 3);
 }
 
-/// MP-01: a hole is filled with a no-op [Lamport01 §3], and new commands come after everything taken
-/// over.
+/// MP-01: a gap is filled with a no-op [Lamport01 §3], and new commands follow all recovered slots.
 #[test]
 fn a_hole_is_filled_with_a_no_op() {
     let mut cluster = Cluster::new(3, quiet());
@@ -280,8 +279,8 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
     assert_eq!(cluster.status(2).chosen, Index(2));
 }
 
-/// MP-07: what was accepted under an older ballot is not executed because the leader calls its slot
-/// chosen.
+/// MP-07: a value accepted under an older ballot is not applied just because the leader announces
+/// its slot as chosen.
 #[test]
 fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
     let mut cluster = Cluster::new(3, quiet());
@@ -338,7 +337,7 @@ fn a_replica_fetches_exactly_what_it_lacks() {
     assert_eq!(cluster.told(2).len(), 6);
 }
 
-/// MP-09: a leader that another node has outranked unseen answers no read.
+/// MP-09: a leader that was preempted without noticing serves no read.
 #[test]
 fn a_read_waits_for_a_quorum_that_still_obeys() {
     let mut cluster = Cluster::new(3, quiet());
@@ -374,7 +373,7 @@ fn a_read_waits_for_a_quorum_that_still_obeys() {
     assert!(cluster.events(2).any(|event| *event == fresh));
 }
 
-/// An acceptor refuses a lower ballot than it has promised, and answers so [Lamport01 §2.4].
+/// An acceptor rejects a ballot below its promise, and says so [Lamport01 §2.4].
 #[test]
 fn an_acceptor_never_accepts_below_its_promise() {
     let mut cluster = Cluster::new(3, quiet());

@@ -1,5 +1,5 @@
-//! A node with a new disk, which replays memberships that mean its earlier disk; and a node that
-//! has missed whole generations of members.
+//! A node with a new disk, which replays memberships that refer to its earlier disk; and a node
+//! that has missed the replacement of all members.
 
 use crate::cluster::{Cluster, member, members};
 use consensus_core::{

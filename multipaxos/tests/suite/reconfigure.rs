@@ -1,4 +1,4 @@
-//! Changing the membership of the group, while it works [Lamport01 §3].
+//! Membership changes in a running group [Lamport01 §3].
 
 use crate::cluster::{Cluster, member, members};
 use consensus_core::{
@@ -59,8 +59,8 @@ fn another(count: u16, node: u16) -> u16 {
         .expect("more than one")
 }
 
-/// A node that never was a founder joins as a learner, catches up, is promoted, and then counts: the
-/// group of four survives the loss of one founder, and of the new node when that is gone too.
+/// A new node joins as a learner, catches up, is promoted, and then counts toward quorums: the
+/// group of four survives the loss of one initial member, but not that of the new node as well.
 #[test]
 fn a_new_node_learns_then_votes() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -95,7 +95,7 @@ fn a_new_node_learns_then_votes() {
     );
 }
 
-/// The answer of `node` to the leader's newest heartbeat: it knows everything up to `chosen` as chosen.
+/// Responds for `node` to the leader's newest heartbeat, with the chosen index `chosen`.
 fn answer_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: Index) {
     let asked = cluster.sent.iter().rev().find_map(|sent| match sent {
         (from, to, Message::Heartbeat { round }) if (*from, *to) == (leader, node) => Some(*round),
@@ -110,7 +110,7 @@ fn answer_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: Index
     cluster.receive(node, leader, message);
 }
 
-/// A young group has fewer slots than may be under way: to lack no more than that proves nothing.
+/// A new group has fewer than α slots, so a lag below α proves nothing.
 #[test]
 fn a_learner_that_holds_nothing_may_not_vote() {
     let (mut cluster, leader) = settled(3, Options::default());
@@ -135,7 +135,8 @@ fn a_learner_that_holds_nothing_may_not_vote() {
     assert_eq!(refusals(&cluster, leader).len(), 2, "it has everything");
 }
 
-/// A learner may be too far away to answer in time. What is under way may also come from the disk that it had before.
+/// A learner may be too distant to respond in time. A late response may also come from its previous
+/// disk.
 #[test]
 fn a_late_answer_of_a_learner_counts_if_its_present_disk_gave_it() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -218,7 +219,7 @@ fn the_log_goes_on_and_members_carry_their_context() {
             slots.windows(2).all(|pair| pair[1] == pair[0] + 1),
             "{slots:?}"
         );
-        // The change, no-ops up to the slot from which it holds, the command.
+        // The change, no-ops until it takes effect, and the command.
         assert_eq!(cluster.status(node).chosen, Index(before.0 + 8 + 1));
         let last = cluster.events(node).filter_map(|event| match event {
             Event::MembersChanged { index, members } => Some((*index, members.clone())),
@@ -231,8 +232,8 @@ fn the_log_goes_on_and_members_carry_their_context() {
     }
 }
 
-/// M3: a leader that decides nothing any more hands over, and stays away: it reaches a quorum of its
-/// former group, and yet does not campaign.
+/// M3: a leader that is no longer a voter transfers leadership. It does not campaign again,
+/// although it reaches a quorum of its former group.
 #[test]
 fn a_removed_leader_hands_over_and_disturbs_nobody() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -264,7 +265,8 @@ fn a_removed_leader_hands_over_and_disturbs_nobody() {
     assert_eq!(commands(&cluster, successors[0]), ["x", "y"]);
 }
 
-/// Its removal holds some slots later, and the commands that wait need more slots than are left to it.
+/// Its removal takes effect some slots later, and the pending commands need more slots than it has
+/// left.
 #[test]
 fn a_removed_leader_leaves_although_long_batches_wait() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -296,7 +298,7 @@ fn leadership_goes_to_a_voter_that_is_there() {
     assert_eq!(cluster.leaders(), [6 - leader - down]);
 }
 
-/// Every voter may be replaced at once: nothing is asked of groups that follow each other.
+/// All voters may be replaced in one step, because consecutive configurations need not overlap.
 #[test]
 fn a_whole_group_may_be_replaced_in_one_step() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -328,7 +330,7 @@ fn a_whole_group_may_be_replaced_in_one_step() {
     }
 }
 
-/// M2, and what makes no sense.
+/// M2, and invalid changes.
 #[test]
 fn a_change_is_refused_while_another_is_under_way_or_makes_no_sense() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -354,8 +356,8 @@ fn a_change_is_refused_while_another_is_under_way_or_makes_no_sense() {
     assert_eq!(refusals(&cluster, leader)[1..], wanted);
 }
 
-/// A leader has less than α slots under way; what waits gets its place as soon as there is room, in
-/// order, and a batch that is larger than that takes several steps.
+/// A leader has fewer than α slots in flight. Pending proposals get slots in order as the window
+/// opens, and a larger batch takes several steps.
 #[test]
 fn less_than_alpha_slots_are_under_way() {
     let options = Options {
@@ -384,8 +386,8 @@ fn less_than_alpha_slots_are_under_way() {
     }
 }
 
-/// M5: a node restored from a snapshot knows which voters decide from there on, and which memberships
-/// are chosen but do not hold yet; and still knows it after a restart.
+/// M5: a node restored from a snapshot knows the current voters and the chosen memberships that are
+/// not in effect yet, even after a restart.
 #[test]
 fn a_snapshot_carries_who_decides_and_what_is_coming() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -397,7 +399,8 @@ fn a_snapshot_carries_who_decides_and_what_is_coming() {
     cluster.run(SECOND / 50);
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND / 5);
-    // A snapshot of the entry itself: three founders decide on, the learner is coming.
+    // A snapshot at the entry itself: the three initial members still decide, and the learner is
+    // pending.
     let entry = cluster.status(leader).members_entry;
     let manifest = Manifest {
         id: SnapshotId(1),
@@ -428,8 +431,8 @@ fn a_snapshot_carries_who_decides_and_what_is_coming() {
     assert_eq!(voters(&cluster, behind), [1, 2, 3]);
 }
 
-/// The leader dies between the entry and the slot from which it holds: the next leader finds the entry,
-/// fills the slots, and asks the new group.
+/// The leader dies between the entry and the slot where it takes effect. The next leader finds the
+/// entry, fills the slots, and asks the new voters for promises.
 #[test]
 fn the_next_leader_finishes_a_change() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -437,7 +440,7 @@ fn the_next_leader_finishes_a_change() {
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND / 2);
     cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
-    // One way for the entry and no more: only the acceptors know of it.
+    // Run for one message delay, so that only the acceptors know the entry.
     cluster.run(SECOND / 1_000);
     cluster.stop(leader);
     cluster.run(SECOND);
@@ -450,8 +453,8 @@ fn the_next_leader_finishes_a_change() {
     assert_eq!(commands(&cluster, 4), ["x"]);
 }
 
-/// The leader and the node that is removed have decided the last slots, and the third node lacks them. An operator who is
-/// told that the removal is done may lose the leader's disk next.
+/// The leader and the removed node have decided the last slots, which the third node lacks. The
+/// leader's disk may be lost right after the operator learns that the removal is complete.
 #[test]
 fn a_removal_is_done_once_the_others_have_what_was_decided_before() {
     let (mut cluster, leader) = settled(3, narrow());

@@ -44,7 +44,7 @@ fn noop(slot: u64) -> Run {
     Commands::one(b"").place(place(slot, EntryKind::Noop))
 }
 
-/// The former disk's promise to the leader binds the new one to nothing.
+/// The former disk's promise to the leader does not bind the new disk.
 #[test]
 fn a_new_disk_is_asked_for_its_own_promise() {
     let second = Duration::from_secs(1);
@@ -77,7 +77,7 @@ fn a_new_disk_is_asked_for_its_own_promise() {
     assert!(asked.contains(&replaced) && asked.contains(&4), "{asked:?}");
 }
 
-/// Which changes of members the leader at `node` refused.
+/// The membership changes that the leader at `node` rejected.
 fn refusals(cluster: &Cluster, node: u16) -> Vec<Reason> {
     let refused = cluster.events(node).filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(Token(7)) => Some(reason.clone()),
@@ -88,8 +88,9 @@ fn refusals(cluster: &Cluster, node: u16) -> Vec<Reason> {
 
 /// Node 1 leads and has everything; node 2 lacks most of it; node 3 had everything, and its disk is lost.
 ///
-/// Node 2 accepts the removal of node 3 long before it has the commands before that. Would node 3 be back by then, the
-/// two were a quorum of the group that node 2 knows, and if node 1 were lost, they would fill those slots with no-ops.
+/// Node 2 accepts the removal of node 3 long before it has the earlier commands. If node 3 were
+/// back by then, the two would be a quorum of the group that node 2 knows. If node 1 were then
+/// lost, they would fill those slots with no-ops.
 #[test]
 fn a_blank_disk_returns_once_the_others_have_what_the_lost_one_held() {
     let mut cluster = Cluster::new(3, narrow());
@@ -112,7 +113,7 @@ fn a_blank_disk_returns_once_the_others_have_what_the_lost_one_held() {
     cluster.run(120 * MILLISECOND);
     cluster.stop(3);
 
-    // As `Management::readmit` does: what is refused for now is asked again.
+    // Retry after transient rejections, as `Management::readmit` does.
     let admits = |cluster: &Cluster| {
         let mut told = cluster.events(1).filter_map(|event| match event {
             Event::MembersChanged { members, .. } => Some(members),
@@ -144,8 +145,8 @@ fn a_blank_disk_returns_once_the_others_have_what_the_lost_one_held() {
     assert!(refused.contains(&lacks), "{refused:?}");
 }
 
-/// A candidate was away while node 3 was removed, added with another disk, and made a voter. It has the promise of the
-/// lost disk, and learns of all three changes at once.
+/// A candidate was away while node 3 was removed, added with another disk, and promoted. It has the
+/// lost disk's promise, and learns of all three changes together.
 #[test]
 fn a_candidate_that_learns_of_other_members_asks_them_anew() {
     let options = Options {
@@ -198,7 +199,7 @@ fn lead(cluster: &mut Cluster, node: u16) {
     assert_eq!(cluster.leaders(), [node]);
 }
 
-/// Nodes 1 to 3 have founded the group, and 4 and 5 have joined it. Node 1 leads.
+/// Nodes 1 to 3 are the initial members, and 4 and 5 have joined. Node 1 leads.
 fn grown() -> Cluster {
     let mut cluster = Cluster::new(3, narrow());
     cluster.run(500 * MILLISECOND);
@@ -247,8 +248,8 @@ fn take_snapshot(cluster: &mut Cluster, node: u16) {
     cluster.ask(node, Request::SnapshotTaken(Box::new(manifest)));
 }
 
-/// Node 1 cannot know of the removal, nor of the leader. But with node 3 it is a quorum of the founders alone, and it
-/// knows all that they have decided.
+/// Node 1 cannot know of the removal or of the leader. But it forms a quorum with node 3 only among
+/// the initial members, and it knows all slots that they decided.
 #[test]
 fn a_lost_disk_is_replaced_while_another_founder_is_down() {
     for has_snapshot in [false, true] {
@@ -324,8 +325,8 @@ fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     assert_eq!(refusals(&cluster, 1), [lacks]);
 }
 
-/// Node 4 is cut off while node 3 comes back with a blank disk, and learns of that at once. It remembers what the lost
-/// disk had reported.
+/// Node 4 is partitioned while node 3 returns with a blank disk, and then learns of all changes
+/// together. It remembers the lost disk's report.
 #[test]
 fn a_leader_trusts_no_report_of_a_lost_disk() {
     let mut cluster = grown();
@@ -344,11 +345,11 @@ fn a_leader_trusts_no_report_of_a_lost_disk() {
     assert_eq!(refusals(&cluster, 4), [lacks]);
 }
 
-/// Nodes 1, 3 and 4 decide, and node 4 goes down. Then node 6 takes the place of node 3, whose disk is lost, and the leader
-/// starts anew from a snapshot.
+/// Nodes 1, 3 and 4 are the voters, and node 4 goes down. Node 6 then replaces node 3, whose disk
+/// is lost, and the leader restarts from a snapshot.
 ///
-/// If it took in a blank node 3 now, nodes 3 and 4 would be a quorum of the three again, and decide the same slots once
-/// more.
+/// If it admitted a blank node 3 now, nodes 3 and 4 would be a quorum of the three again, and could
+/// decide the same slots a second time.
 #[test]
 fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     let mut cluster = grown();
@@ -409,7 +410,8 @@ impl Outlet<Message, Event> for Nowhere {
     fn release(&mut self, _: Lsn) {}
 }
 
-/// A leader relies on the report that a node has left a group behind, also when the next change is under way there.
+/// A leader relies on a node's report that it is past a configuration, even if the next change is
+/// pending there.
 #[test]
 fn the_end_of_a_group_is_on_disk_before_it_is_reported() {
     let options = Options {
@@ -429,7 +431,7 @@ fn the_end_of_a_group_is_on_disk_before_it_is_reported() {
         is_forced
     };
     assert!(!learn(vec![entry(1, &members(&[1, 2, 3, 4]))]));
-    // The founders decide slot 2, and others from slot 5 on.
+    // The initial members decide slot 2, and other voters decide from slot 5 on.
     assert!(learn(vec![noop(2), entry(3, &members(&[1, 2, 4]))]));
 }
 

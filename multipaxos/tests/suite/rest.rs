@@ -1,4 +1,4 @@
-//! Groups that rest: what an idle one costs, and that it keeps every promise under faults and in every order of
+//! Quiescence: the cost of an idle group, and its safety under faults and in every order of
 //! messages and reports.
 
 use consensus_core::{
@@ -38,8 +38,8 @@ fn an_idle_group_costs_next_to_nothing() {
     );
 }
 
-/// Every fault that the simulator knows, and hosts that report what they miss: safety, then progress of the healed
-/// core, then a linearizable history.
+/// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
+/// healed core, and linearizability.
 #[test]
 fn groups_that_rest_keep_every_promise_under_faults() {
     let rests = Rc::new(Cell::new(0_u64));
@@ -73,7 +73,7 @@ fn groups_that_rest_keep_every_promise_under_faults() {
     assert!(rests.get() > 1_000, "{}", rests.get());
 }
 
-/// The nodes that are left follow one of them, which knows all of its log as chosen.
+/// Whether the remaining nodes follow one of them, which knows its whole log as chosen.
 fn serve(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
     let left = state.nodes().filter(|(id, _)| Some(*id) != lost);
     let left: Vec<_> = left.map(|(id, it)| (id, it.protocol().status())).collect();
@@ -87,7 +87,8 @@ fn everybody_rests(state: &State<MultiPaxos>) -> bool {
     state.nodes().all(|(_, node)| node.protocol().is_resting())
 }
 
-/// From the state for which `begins` holds, in which node 1 leads. So many times a node may be told that another is lost.
+/// Explores from the state in which `begins` holds and node 1 leads, with up to `reports` reports
+/// of an unreachable node.
 fn explore(begins: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("distinct nodes");
     let bounds = Bounds {
@@ -135,7 +136,7 @@ fn groups_that_fail_together_with_their_machines_keep_every_promise() {
     sum.assert_busy(20, 5_000);
 }
 
-/// It would write nothing, and so lead for ever while it refuses every call.
+/// It would write nothing, and so lead forever while it rejects every call.
 #[test]
 fn a_leader_at_rest_whose_disk_is_full_hands_over() {
     let settings = Settings {

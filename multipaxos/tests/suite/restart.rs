@@ -1,4 +1,4 @@
-//! What a node still knows when it starts again.
+//! The state that a node recovers after a restart.
 
 use crate::cluster::{Cluster, members};
 use consensus_core::{
@@ -39,7 +39,7 @@ fn snapshot() -> Record {
     }
 }
 
-/// What a node with these records applies before it hears from anybody.
+/// The entries that a node with these records applies before it receives any message.
 fn applied(records: Vec<Record>) -> Vec<String> {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.stop(3);
@@ -48,7 +48,7 @@ fn applied(records: Vec<Record>) -> Vec<String> {
     told.filter_map(|(_, command)| command).collect()
 }
 
-/// The record of the snapshot was written anew behind the entries that follow it, to shorten the log.
+/// To shorten the log, the snapshot's record was rewritten after the entries that follow it.
 #[test]
 fn what_follows_a_snapshot_is_known_wherever_its_record_stands() {
     let learned = Record::Learned {
@@ -62,13 +62,14 @@ fn what_follows_a_snapshot_is_known_wherever_its_record_stands() {
     let (promise, ballot) = (Record::Promised { ballot: ballot(2) }, ballot(1));
     let rest = [vec![promise, learned], again.to_vec()].concat();
     assert_eq!(applied(rest.clone()), ["chosen"]);
-    // An acceptance of an older ballot, which was never chosen, stands in the same slot.
+    // The same slot holds an acceptance of an older ballot, which was never chosen.
     let run = entry("lost", ballot);
     let stale = vec![Record::Accepted { ballot, run }];
     assert_eq!(applied([stale, rest].concat()), ["chosen"]);
 }
 
-/// Releases before this one forgot such entries. Where all nodes had, the group chose others in their place.
+/// Earlier releases forgot such entries. If all nodes did, the group chose other values in their
+/// slots.
 #[test]
 fn what_was_chosen_after_an_old_release_forgot_an_entry_counts() {
     let learned = Record::Learned {
@@ -82,7 +83,7 @@ fn what_was_chosen_after_an_old_release_forgot_an_entry_counts() {
     let records = [learned, snapshot(), accepted, chosen];
     assert_eq!(applied(records.to_vec()), ["chosen since"]);
     let [learned, snapshot, accepted, chosen] = records;
-    // Once more written anew since.
+    // The snapshot's record has been rewritten again since.
     let records = vec![learned, accepted, snapshot, chosen];
     assert_eq!(applied(records), ["chosen since"]);
 }
@@ -123,7 +124,7 @@ fn a_log_is_shortened_and_loses_nothing() {
     }
 }
 
-/// The other members have gone, and with them all who could say that they are no members any more.
+/// The other members are gone, so no node could report their removal.
 #[test]
 fn the_last_member_needs_no_former_one() {
     let options = Options {

@@ -65,7 +65,7 @@ consensus_core::scenario_tests! { corpus() =>
     mp_what_is_under_way_keeps_its_group
 }
 
-/// Each scenario fails where the bug it warns of is planted: the story is the right one.
+/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
 #[cfg(feature = "faults")]
 #[test]
 fn every_scenario_catches_its_bug() {

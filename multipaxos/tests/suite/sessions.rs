@@ -1,5 +1,5 @@
-//! What clients are promised across leaders and snapshots, with the real service on top of the log. The
-//! language of scenarios has no sessions, so these tests are written in Rust.
+//! Guarantees to clients across leader changes and snapshots, with the real service on top of the
+//! log. The scenario language has no sessions, so these tests are written in Rust.
 
 use crate::cluster::Cluster;
 use bytes::Bytes;
@@ -180,8 +180,8 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
     assert_eq!(served.written(2, next), Some((before.0 + 4, Version(2))));
 }
 
-/// MP-17: a snapshot holds exactly what its label says, sessions included, although its bytes are read
-/// when more has been applied; and what comes after it is executed as it would have been without.
+/// MP-17: a snapshot holds exactly the state at its index, including sessions, although its bytes
+/// are read after more has been applied. Later commands have the same results after a restore.
 #[test]
 fn a_snapshot_is_of_what_its_label_says_and_knows_the_sessions() {
     let limits = Limits {
@@ -195,7 +195,7 @@ fn a_snapshot_is_of_what_its_label_says_and_knows_the_sessions() {
     served.run(10 * MILLISECOND);
     for (sequence, value) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
         served.call(1, sequence, value);
-        // The next is under way while this one is applied.
+        // The next command is in flight while this one is applied.
         served.run(MILLISECOND);
     }
     served.call(1, 4, "d");
@@ -236,8 +236,8 @@ fn a_snapshot_is_of_what_its_label_says_and_knows_the_sessions() {
     assert!(restored.frozen().eq(known.frozen()));
 }
 
-/// The leader makes `change` to itself, and answers its operator. It has stepped down by the time the others have
-/// everything that it decided with its own disk.
+/// The leader applies `change` to itself, and responds to its operator. It has stepped down by the
+/// time the others have all entries that its own disk helped to decide.
 fn a_leader_answers_after(change: impl FnOnce(NodeId) -> MemberChange) {
     let options = Options {
         alpha: 8,

@@ -37,8 +37,8 @@ fn restless(options: &mut multipaxos::Options) {
     options.alpha = 2 + options.alpha % 30;
 }
 
-/// Voters come and go all the time, several at once, and learners with them. All nodes are healed in
-/// the end, so that progress is owed whichever of them vote by then.
+/// Voters and learners change constantly, several at a time. All nodes are healed at the end, so
+/// progress is required whichever of them vote by then.
 #[test]
 fn members_and_leaders_may_change_under_faults() {
     for seed in 0..500 {
@@ -47,12 +47,12 @@ fn members_and_leaders_may_change_under_faults() {
     }
 }
 
-/// Groups that may rest have heartbeats so short that clients leave time for that.
+/// With quiescence, heartbeats are short enough that groups quiesce between client calls.
 fn operated(options: &mut multipaxos::Options, may_rest: bool) {
-    // Each change costs as many no-ops.
+    // Each change costs α no-ops.
     options.alpha = 2 + options.alpha % 30;
     if may_rest {
-        // The shortest that is drawn: a round has to be longer than the way there and back.
+        // The shortest interval that is drawn, because a round must exceed the round-trip time.
         options.heartbeat = Duration::from_millis(20);
     }
 }
@@ -73,7 +73,7 @@ fn logs_may_be_evicted_from_memory_under_faults() {
     hold_operated::<MultiPaxos>(10_080..10_100, &operated, |node| node.may_rest(1));
 }
 
-/// Under its old number, with a counter of starts that begins anew.
+/// Under their old IDs, with boot numbers that restart.
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     let adjust = |options: &mut multipaxos::Options, may_rest| {
@@ -85,8 +85,8 @@ fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     hold_readmitted::<MultiPaxos>(0..100, &adjust, |node| node.may_rest(1), || None);
 }
 
-/// A leader without a quorum notices within three and a half rounds, and others campaign after two: what
-/// keeps its reads fresh in between is the lease, which lasts for so many half rounds.
+/// A leader without a quorum notices within three and a half rounds, and others campaign after two.
+/// In between, only the lease keeps its reads fresh. The lease lasts `halves` half rounds.
 fn leased(options: &mut multipaxos::Options, halves: u32) {
     options.heartbeat = Duration::from_millis(100);
     options.campaign = Duration::ZERO..=Duration::from_millis(5);

@@ -67,7 +67,7 @@ impl Sending {
         manifest
     }
 
-    /// The snapshots that were ordered for the replica.
+    /// The snapshots that the leader was asked to send to the replica.
     fn orders(&self) -> Vec<Index> {
         let orders = self
             .cluster
@@ -125,7 +125,7 @@ fn a_snapshot_that_fails_twice_at_the_same_byte_gives_way_to_the_next() {
     assert_eq!(sending.next_order(), second.index);
 }
 
-/// The replica's disk hangs, while its heartbeats are answered.
+/// The replica's disk hangs, but it still responds to heartbeats.
 #[test]
 fn a_transfer_that_stalls_and_fails_once_goes_on() {
     let mut sending = Sending::start(keeps_nothing());
@@ -152,7 +152,7 @@ fn a_transfer_goes_on_after_an_outage_of_minutes() {
     assert_eq!(sending.next_order(), sending.first.index);
 }
 
-/// The log is long, so the storage asks for room again and again while the replica catches up.
+/// The log is long, so the storage repeatedly asks to reclaim while the replica catches up.
 #[test]
 fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
     let mut sending = Sending::start(Options {
@@ -179,8 +179,8 @@ fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
     assert_eq!(sending.cluster.status(leader).base, second.index);
 }
 
-/// Slots are kept in memory for a snapshot on its way. That has a bound, and when it is reached, nothing is kept for that
-/// snapshot any more.
+/// Slots are retained in memory for a snapshot in transfer. Once that reaches its bound, nothing
+/// more is retained for that snapshot.
 #[test]
 fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever() {
     let mut sending = Sending::start(keeps_nothing());

@@ -44,12 +44,12 @@ pub struct Files {
 
 impl Files {
     /// Where [`write()`] puts the identity of a role.
-    pub fn of(role: Role, folder: &Path) -> Self {
+    pub fn of(role: Role, directory: &Path) -> Self {
         let name = role.to_string().replace('/', "-");
         Self {
-            certificate: folder.join(format!("{name}.pem")),
-            key: folder.join(format!("{name}.key")),
-            authority: folder.join("ca.pem"),
+            certificate: directory.join(format!("{name}.pem")),
+            key: directory.join(format!("{name}.key")),
+            authority: directory.join("ca.pem"),
         }
     }
 }
@@ -60,17 +60,17 @@ impl Files {
 /// # Errors
 /// If a file cannot be written.
 pub fn write(
-    folder: &Path,
+    directory: &Path,
     cluster: ClusterId,
     nodes: u16,
     validity: Duration,
 ) -> anyhow::Result<()> {
     let authority = ClusterCa::generate(cluster)?;
-    authority.save(folder)?;
+    authority.save(directory)?;
     let now = SystemTime::now();
     for role in roles(nodes) {
         let identity = authority.issue_between(role, now - CLOCK_ALLOWANCE, now + validity)?;
-        let files = Files::of(role, folder);
+        let files = Files::of(role, directory);
         identity.save(&files.certificate, &files.key)?;
     }
     Ok(())
@@ -84,44 +84,47 @@ fn roles(nodes: u16) -> impl Iterator<Item = Role> {
 
 /// Runs `certs`.
 pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
-    let folder = &flags.directory;
+    let directory = &flags.directory;
     let validity = Duration::from_secs(u64::from(flags.days) * 24 * 3600);
     if flags.renew {
-        return renew(folder, validity);
+        return renew(directory, validity);
     }
     match flags.replace.as_deref() {
-        Some("ca") => return authority::replace(folder),
-        Some(name) => return replace::run(folder, name, validity),
-        None if flags.drop_old_ca => return authority::drop_old(folder),
+        Some("ca") => return authority::replace(directory),
+        Some(name) => return replace::run(directory, name, validity),
+        None if flags.drop_old_ca => return authority::drop_old(directory),
         None => {}
     }
-    if folder.join("ca.key").exists() {
+    if directory.join("ca.key").exists() {
         return Err(refusal(format!(
-            "{} already holds an authority: issue its certificates anew with `--renew`, or name an empty folder for \
-             another cluster",
-            folder.display()
+            "{} already holds a CA: renew its certificates with `--renew`, or choose an empty \
+             directory for a new cluster",
+            directory.display()
         )));
     }
     // Use mode 0700: the directory holds the keys of the whole cluster.
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(folder)
-        .with_context(|| format!("cannot make {}", folder.display()))
+        .create(directory)
+        .with_context(|| format!("cannot create {}", directory.display()))
         .map_err(refused)?;
     let cluster = ClusterId(rand::random());
-    fill(folder, cluster, flags.nodes, validity).map_err(refused)?;
+    fill(directory, cluster, flags.nodes, validity).map_err(refused)?;
     crate::output::showln!("cluster  {cluster}");
-    crate::output::showln!("authority  {}", folder.join("ca.pem").display());
+    crate::output::showln!("authority  {}", directory.join("ca.pem").display());
     for node in 1..=flags.nodes {
-        let files = Files::of(Role::Node(NodeId(node)), folder);
+        let files = Files::of(Role::Node(NodeId(node)), directory);
         crate::output::showln!("node {node}  {}", files.certificate.display());
     }
     for role in [Role::Client, Role::Operator] {
-        crate::output::showln!("{role}  {}", Files::of(role, folder).certificate.display());
+        crate::output::showln!(
+            "{role}  {}",
+            Files::of(role, directory).certificate.display()
+        );
     }
     crate::output::eshowln!(
-        "keys have mode 0600; keep ca.key off the nodes, whoever holds it can be any node; \
+        "keys have mode 0600; keep ca.key off the nodes, because it can impersonate any node; \
          certificates expire in {} days",
         flags.days
     );
@@ -130,20 +133,25 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
 
 /// Creates all files in a staging directory, then copies them into place. Never overwrites a file:
 /// a node's directory has no `ca.key` to mark it as in use, and its private key would be lost.
-fn fill(folder: &Path, cluster: ClusterId, nodes: u16, validity: Duration) -> anyhow::Result<()> {
-    let unfinished = folder.join(UNFINISHED);
-    roll_back(&unfinished, folder)?;
-    let files = roles(nodes).map(|role| Files::of(role, folder));
+fn fill(
+    directory: &Path,
+    cluster: ClusterId,
+    nodes: u16,
+    validity: Duration,
+) -> anyhow::Result<()> {
+    let unfinished = directory.join(UNFINISHED);
+    roll_back(&unfinished, directory)?;
+    let files = roles(nodes).map(|role| Files::of(role, directory));
     let mut files = files.flat_map(|files| [files.authority, files.certificate, files.key]);
     if let Some(file) = files.find(|file| file.exists()) {
         return Err(refusal(format!(
-            "{} is there already, and this would be another cluster: issue certificates anew with `--renew`, where \
-             ca.key is, or name an empty folder",
+            "{} already exists and belongs to another cluster: run `--renew` in the directory that \
+             holds ca.key, or choose an empty directory",
             file.display()
         )));
     }
     let private = fs::DirBuilder::new().mode(0o700).create(&unfinished);
-    private.with_context(|| format!("cannot make {}", unfinished.display()))?;
+    private.with_context(|| format!("cannot create {}", unfinished.display()))?;
     let placed = write(&unfinished, cluster, nodes, validity).and_then(|()| {
         let entries = fs::read_dir(&unfinished)?;
         let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
@@ -151,7 +159,7 @@ fn fill(folder: &Path, cluster: ClusterId, nodes: u16, validity: Duration) -> an
         // Copy `ca.key` last. Until it is in place, an interrupted command can be repeated.
         names.sort_by_key(|name| name == "ca.key");
         for name in names {
-            let file = folder.join(&name);
+            let file = directory.join(&name);
             place(&unfinished.join(&name), &file)
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
@@ -161,7 +169,7 @@ fn fill(folder: &Path, cluster: ClusterId, nodes: u16, validity: Duration) -> an
         Ok(()) => Ok(fs::remove_dir_all(&unfinished)?),
         Err(error) => {
             // The next attempt removes anything that is left.
-            let _ = roll_back(&unfinished, folder);
+            let _ = roll_back(&unfinished, directory);
             Err(error)
         }
     }
@@ -179,16 +187,16 @@ fn place(from: &Path, to: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Rolls back an interrupted command: removes the files in `folder` that equal, or are a prefix of,
+/// Rolls back an interrupted command: removes the files in `directory` that equal, or are a prefix of,
 /// their copy in `unfinished`.
-fn roll_back(unfinished: &Path, folder: &Path) -> io::Result<()> {
+fn roll_back(unfinished: &Path, directory: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(unfinished) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
     for entry in entries {
         let entry = entry?;
-        let (whole, file) = (fs::read(entry.path())?, folder.join(entry.file_name()));
+        let (whole, file) = (fs::read(entry.path())?, directory.join(entry.file_name()));
         if fs::read(&file).is_ok_and(|placed| whole.starts_with(&placed)) {
             fs::remove_file(&file)?;
         }
@@ -199,18 +207,18 @@ fn roll_back(unfinished: &Path, folder: &Path) -> io::Result<()> {
 /// Locks a directory against concurrent certificate changes by [`ClusterCa::renew`],
 /// [`ClusterCa::replace`] and this command, until the result is dropped. Takes no lock if the file
 /// system lacks locking, or in a node's data directory, which the node keeps locked while it runs.
-fn lock(folder: &Path) -> Option<File> {
-    if folder.join("lock").exists() {
+fn lock(directory: &Path) -> Option<File> {
+    if directory.join("lock").exists() {
         return None;
     }
-    let folder = File::open(folder).ok()?;
-    folder.lock().ok().map(|()| folder)
+    let directory = File::open(directory).ok()?;
+    directory.lock().ok().map(|()| directory)
 }
 
 /// Renews every certificate in a directory whose key is next to it.
-fn renew(folder: &Path, validity: Duration) -> anyhow::Result<u8> {
-    let authority = ClusterCa::load(folder).map_err(refused)?;
-    let listing = Listing::of(folder)?;
+fn renew(directory: &Path, validity: Duration) -> anyhow::Result<u8> {
+    let authority = ClusterCa::load(directory).map_err(refused)?;
+    let listing = Listing::of(directory)?;
     let mut failed = Vec::new();
     for file in &listing.with_keys {
         match authority.renew(file, &file.with_extension("key"), validity) {
@@ -228,8 +236,8 @@ fn renew(folder: &Path, validity: Duration) -> anyhow::Result<u8> {
     }
     for file in &listing.without_keys {
         crate::output::eshowln!(
-            "{} is not renewed, for its key is not beside it: copy the key here and repeat this, or remove the certificate if \
-             it is no longer used",
+            "{} is not renewed, because its key is not next to it: copy the key here and repeat \
+             this command, or remove the certificate if it is no longer used",
             file.display()
         );
     }
@@ -237,9 +245,9 @@ fn renew(folder: &Path, validity: Duration) -> anyhow::Result<u8> {
         return Err(refusal(failed.join("; ")));
     }
     crate::output::eshowln!(
-        "certificates expire in {} days; take them to their machines. {READ_BY}",
+        "certificates expire in {} days; copy them to their machines. {READ_BY}",
         validity.as_secs() / (24 * 3600)
     );
-    authority::after_renewal(folder)?;
+    authority::after_renewal(directory)?;
     Ok(DONE)
 }

@@ -6,14 +6,14 @@ use std::{fmt, process::ExitCode};
 pub const DONE: u8 = 0;
 /// A run failed, a check found a violation, or a log is damaged.
 pub const FAILED: u8 = 1;
-/// The command cannot be carried out: bad arguments, or something that it needs is missing.
+/// The command cannot run: bad arguments, or a missing prerequisite.
 pub const REFUSED: u8 = 2;
 /// Interrupted from the keyboard, as shells report it.
 pub const INTERRUPTED: u8 = 130;
 
-/// An error because the command cannot be carried out as given; ends the process with status 2.
+/// An error for a command that cannot run as given. The process exits with status 2.
 ///
-/// Its text is one line: what is wrong, and what would help.
+/// The message is one line with the cause and the remedy.
 #[derive(Debug)]
 pub struct Refusal(pub String);
 
@@ -25,7 +25,7 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// A [`Refusal`] as an error of any kind.
+/// Wraps a message in a [`Refusal`].
 pub fn refusal(sentence: impl Into<String>) -> anyhow::Error {
     anyhow::Error::new(Refusal(sentence.into()))
 }

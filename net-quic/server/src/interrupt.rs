@@ -260,8 +260,8 @@ pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
     Ok(work(&stopped))
 }
 
-/// Computes something that takes long and needs no clean-up, on a thread of its own. A command that ends meanwhile
-/// does not wait for it, as it would for tokio's `spawn_blocking`.
+/// Runs a long computation that needs no clean-up on its own thread. Unlike with tokio's
+/// `spawn_blocking`, a command that exits meanwhile does not wait for it.
 ///
 /// # Errors
 /// When the computation panics, or no thread can be started.
@@ -270,7 +270,7 @@ pub async fn computed<T: Send + 'static>(
 ) -> anyhow::Result<T> {
     let (answer, answered) = oneshot::channel();
     let compute = move || {
-        // Without a receiver the command has ended.
+        // If the receiver is gone, the command has exited.
         let _ = answer.send(work());
     };
     let thread = thread::Builder::new().spawn(compute);
@@ -280,8 +280,8 @@ pub async fn computed<T: Send + 'static>(
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// Hides a future's type. Tokio compiles `block_on` six times for every type that it is called with: for the
-/// longest futures of this program that is more code than the futures are.
+/// Erases a future's type. Tokio instantiates `block_on` six times per future type, which for this
+/// program's largest futures is more code than the futures themselves.
 pub fn boxed<'a, T>(future: impl Future<Output = T> + 'a) -> Boxed<'a, T> {
     Box::pin(future)
 }
@@ -291,7 +291,7 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + 'a) -> Boxed<'a, T> {
 /// # Errors
 /// Those of `work`; and when the signals cannot be handled.
 pub async fn unless_stopped(work: Boxed<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
-    // Handled before the work begins: it may write keys before it waits for the first time.
+    // Install the handlers first: the work may write keys before its first await.
     Stops::new()?.interrupt(work).await
 }
 
@@ -319,7 +319,8 @@ mod tests {
             }
             Ok(0)
         });
-        // It may be that of an interruption: the signal of the test below reaches the whole process.
+        // The status may be `INTERRUPTED`, because the signal of the test below reaches the whole
+        // process.
         status.expect("signals can be handled");
         assert!(!is_through.load(SeqCst), "it was waited for");
     }

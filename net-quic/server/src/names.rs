@@ -1,6 +1,6 @@
 //! Matches the names that people type against known names.
 
-/// Which of `names` a word means, exactly or in another usual spelling.
+/// The entry of `names` that a word means, exactly or in another common spelling.
 pub fn known<'a>(word: &str, names: &[&'a str]) -> Option<&'a str> {
     let exact = names.iter().find(|name| **name == word);
     let alike = || names.iter().find(|name| plain(name) == plain(word));

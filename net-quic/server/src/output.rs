@@ -1,5 +1,5 @@
-//! Standard output for results, standard error for the rest. When the reader closes the pipe (`| head`), the command
-//! finishes its work, prints no error, and ends with its own exit status.
+//! Standard output for results, standard error for everything else. If the reader closes the pipe
+//! (`| head`), the command finishes its work, prints no error, and exits with its normal status.
 
 use crate::exit_status::{FAILED, refusal};
 use consensus_node_core::files;
@@ -10,7 +10,7 @@ use std::{
     process::exit,
 };
 
-/// Writes to standard output, as long as it is read.
+/// Writes to standard output, ignoring a closed pipe.
 pub fn write(text: fmt::Arguments<'_>) {
     let mut out = stdout().lock();
     match out.write_fmt(text).and_then(|()| out.flush()) {
@@ -23,7 +23,7 @@ pub fn write(text: fmt::Arguments<'_>) {
     }
 }
 
-/// Writes to standard error, as long as it is read.
+/// Writes to standard error, ignoring failures.
 pub fn write_error(text: fmt::Arguments<'_>) {
     // There is no other place to report a failure.
     let _ = stderr().lock().write_fmt(text);
@@ -38,14 +38,14 @@ pub fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
         .map_err(|error| refusal(format!("cannot write {}: {error}", path.display())))
 }
 
-/// Like `print!`, but a closed pipe is no panic.
+/// Like `print!`, but does not panic on a closed pipe.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! show {
     ($($text:tt)*) => { $crate::output::write(format_args!($($text)*)) };
 }
 
-/// Like `println!`, but a closed pipe is no panic.
+/// Like `println!`, but does not panic on a closed pipe.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! showln {
@@ -53,14 +53,14 @@ macro_rules! showln {
     ($($text:tt)*) => { $crate::output::write(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-/// Like `eprint!`, but a closed pipe is no panic.
+/// Like `eprint!`, but does not panic on a closed pipe.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! eshow {
     ($($text:tt)*) => { $crate::output::write_error(format_args!($($text)*)) };
 }
 
-/// Like `eprintln!`, but a closed pipe is no panic.
+/// Like `eprintln!`, but does not panic on a closed pipe.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! eshowln {

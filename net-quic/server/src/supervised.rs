@@ -7,8 +7,8 @@
 //! parent  → stdin    {"peers":[{"node":1,"address":"127.0.0.1:40123"},…]}
 //! ```
 //!
-//! When the parent runs on another machine, the node ends when its input ends. A parent that may inject disk
-//! faults continues with commands, and gets an answer to each:
+//! If the parent is on another machine, the node exits when its input closes. A parent that injects
+//! disk faults then sends commands, and gets a response to each:
 //!
 //! ```text
 //! parent  → stdin    {"disk":"eio 50"}
@@ -27,14 +27,14 @@ use std::{
     time::Duration,
 };
 
-/// On systems without a parent-death signal.
+/// How often the parent is checked on systems without a parent-death signal.
 const PARENT_CHECKED_EVERY: Duration = Duration::from_millis(200);
 
 /// The address of one node.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NodeAddress {
-    /// Its number.
+    /// The node ID.
     pub node: u16,
     /// Its QUIC address.
     pub address: SocketAddr,
@@ -61,17 +61,17 @@ pub struct DiskCommand {
     pub disk: String,
 }
 
-/// The answer of the node.
+/// The node's response to a [`DiskCommand`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DiskAnswer {
-    /// Why the command was refused; null when it was carried out.
+    /// Why the command was rejected; null if it was executed.
     pub refused: Option<String>,
-    /// Whether the fault before had not taken effect yet.
+    /// Whether the previous fault was still pending.
     #[serde(default)]
     pub waited: bool,
 }
 
-/// Kills this process when its parent ends, for whatever reason.
+/// Kills this process when its parent exits, for any reason.
 ///
 /// On Linux the kernel sends SIGKILL, which also ends a stopped process. It does so when the *thread*
 /// that started this process exits, so a parent must start nodes from a thread that lives as long as
@@ -84,7 +84,7 @@ pub fn die_with(parent: u32) -> anyhow::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .context("asking to be killed with the parent")?;
     if !is_parent(parent) {
-        bail!("process {parent}, which started this node, has ended");
+        bail!("process {parent}, which started this node, has exited");
     }
     if !cfg!(target_os = "linux") {
         watch_parent(parent)?;
@@ -112,18 +112,18 @@ fn watch_parent(parent: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives this process the name of its program, which `pgrep` finds: its parent has started it as `/proc/self/exe`, and
-/// so the kernel calls it `exe`.
+/// Sets the process name to the program's, so that `pgrep` finds it. The parent starts it as
+/// `/proc/self/exe`, so the kernel would call it `exe`.
 pub fn take_name() {
     let program = env::args_os().next().unwrap_or_default();
     if let Some(name) = Path::new(&program).file_name() {
-        // A process that is called `exe` works as well.
+        // The name is only cosmetic.
         let _ = fs::write("/proc/self/comm", name.as_bytes());
     }
 }
 
 /// Reports this node's address to the parent.
-pub fn say_ready(place: NodeAddress) -> anyhow::Result<()> {
+pub fn report_ready(place: NodeAddress) -> anyhow::Result<()> {
     say(&Ready { ready: place }).context("telling the parent that the node is ready")
 }
 
@@ -134,10 +134,10 @@ fn say(what: &impl Serialize) -> anyhow::Result<()> {
     Ok(out.flush()?)
 }
 
-/// Receives commands for the disk on a thread of its own, for as long as there is a parent. When the parent
-/// has ended, the process is killed if it `ends_with_parent`. `obey` returns whether the fault before has not
-/// taken effect yet.
-pub fn hear_disk_commands(
+/// Receives disk commands on a separate thread until the parent exits, and then kills this process
+/// if `ends_with_parent`. `obey` executes a command, and returns whether the previous fault was
+/// still pending.
+pub fn serve_disk_commands(
     ends_with_parent: bool,
     mut obey: impl FnMut(&str) -> Result<bool, String> + Send + 'static,
 ) -> anyhow::Result<()> {
@@ -154,11 +154,11 @@ pub fn hear_disk_commands(
             }
         }
         if ends_with_parent {
-            // There is no parent any more that could ask for an orderly end.
+            // No parent is left to request a graceful shutdown.
             let _ = kill_process(getpid(), Signal::KILL);
         }
     };
-    // The thread is never joined: reading ends with the parent, and the node may end earlier.
+    // The thread is never joined: it reads until the parent exits, and the node may exit first.
     std::thread::Builder::new()
         .name("disk commands".to_owned())
         .spawn(hear)
@@ -167,7 +167,7 @@ pub fn hear_disk_commands(
 }
 
 /// Waits for the addresses of the peers.
-pub fn hear_peers() -> anyhow::Result<Peers> {
+pub fn read_peers() -> anyhow::Result<Peers> {
     let mut line = String::new();
     std::io::stdin().lock().read_line(&mut line)?;
     serde_json::from_str(&line).context("the parent's line about the peers")

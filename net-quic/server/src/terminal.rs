@@ -2,12 +2,12 @@
 
 use std::{env, ffi::OsStr, io::IsTerminal as _};
 
-/// What may be written there.
+/// The capabilities of a terminal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Terminal {
-    /// Lines that are drawn again, such as a progress bar.
+    /// Whether lines can be redrawn, as for a progress bar.
     pub(crate) has_bars: bool,
-    /// Colours, unless the user wants none: <https://no-color.org>.
+    /// Whether to use colours; see <https://no-color.org>.
     pub(crate) has_colours: bool,
 }
 
@@ -23,7 +23,7 @@ impl Terminal {
     }
 
     fn new(is_terminal: bool, term: Option<&OsStr>, no_color: Option<&OsStr>) -> Self {
-        // The shells of editors and consoles without a cursor.
+        // `dumb` is set by editors' shells and by consoles without cursor control.
         let has_bars = is_terminal && term.is_none_or(|term| term != "dumb");
         Self {
             has_bars,

@@ -230,7 +230,7 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::target::tests::Folder, *};
+    use super::{super::target::tests::TestDirectory, *};
     use crate::{
         ClusterCa, Gateway, Limits, Role,
         client::connection::tests::{CLUSTER, bind},
@@ -240,8 +240,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_chunk_may_take_minutes_on_a_slow_link() {
-        let folder = Folder::new("slow");
-        let target = Target::create(&folder.0.join("a.backup")).expect("nothing is there");
+        let directory = TestDirectory::new("slow");
+        let target = Target::create(&directory.0.join("a.backup")).expect("nothing is there");
         let read = |_, within| async move {
             let arrives = sleep(Duration::from_secs(120));
             let arrived = tokio::time::timeout(within, arrives).await;
@@ -305,8 +305,8 @@ mod tests {
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-        let folder = Folder::new("failover");
-        let file = folder.0.join("a.backup");
+        let directory = TestDirectory::new("failover");
+        let file = directory.0.join("a.backup");
         for (node, expected) in [(None, &[3, 1, 2][..]), (Some(NodeId(2)), &[2])] {
             let options = BackupOptions {
                 node,
@@ -324,7 +324,7 @@ mod tests {
             let is_denied = matches!(taken, Err(BackupError::Call(CallError::Denied(_))));
             assert!(is_denied, "{taken:?}");
             assert_eq!(*sources.lock().unwrap(), expected);
-            assert_eq!(std::fs::read_dir(&folder.0).unwrap().count(), 0);
+            assert_eq!(std::fs::read_dir(&directory.0).unwrap().count(), 0);
         }
     }
 }

@@ -37,14 +37,14 @@ impl Target {
         match fs::metadata(file) {
             // Otherwise only the final rename would fail, after the whole transfer.
             Ok(there) if there.is_dir() => {
-                let why = "is a folder: name a file in it";
+                let why = "is a directory: name a file in it";
                 return Err(refused(io::ErrorKind::IsADirectory, why));
             }
             // A device or pipe, such as `/dev/stdout`. The final rename would replace it with a
             // file.
             Ok(there) if !there.is_file() => {
-                let why = "is a device or a pipe, from which the backup cannot be read once more to verify it: name a \
-                           file";
+                let why = "is a device or a pipe, from which the backup cannot be read back for \
+                 verification: name a file";
                 return Err(refused(io::ErrorKind::InvalidInput, why));
             }
             _ => {}
@@ -122,8 +122,8 @@ impl Target {
             Err(error) if naming::is_never_durable(&error) => {
                 let file = self.file.display();
                 tracing::warn!(
-                    "{file} is complete, but its file system cannot make names durable ({error}): a crash of that \
-                     machine soon after may lose it"
+                    "{file} is complete, but its file system cannot sync directories ({error}): a \
+                     crash of that machine in the next moments may lose it"
                 );
                 Ok(())
             }
@@ -197,18 +197,18 @@ pub(super) mod tests {
     use std::os::unix::fs::symlink;
 
     /// A directory that is removed when the test ends.
-    pub(in crate::backup) struct Folder(pub(in crate::backup) PathBuf);
+    pub(in crate::backup) struct TestDirectory(pub(in crate::backup) PathBuf);
 
-    impl Folder {
+    impl TestDirectory {
         pub(in crate::backup) fn new(name: &str) -> Self {
             let name = format!("net-quic-backup-{name}-{}", std::process::id());
-            let folder = Self(std::env::temp_dir().join(name));
-            fs::create_dir_all(&folder.0).expect("the folder is for such files");
-            folder
+            let directory = Self(std::env::temp_dir().join(name));
+            fs::create_dir_all(&directory.0).expect("the temporary directory is writable");
+            directory
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for TestDirectory {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
@@ -216,8 +216,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_second_backup_into_the_same_file_is_refused_and_leaves_the_first() {
-        let folder = Folder::new("twice");
-        let file = folder.0.join("a.backup");
+        let directory = TestDirectory::new("twice");
+        let file = directory.0.join("a.backup");
         let mut first = Target::create(&file).expect("nothing is there");
         first.write(b"the first").expect("there is room");
         let second = Target::create(&file).map(|_| ());
@@ -230,20 +230,20 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_folder_is_refused_before_anything_is_copied() {
-        let folder = Folder::new("folder");
-        let refused = Target::create(&folder.0).map(|_| ());
+    fn a_directory_is_rejected_before_anything_is_copied() {
+        let directory = TestDirectory::new("folder");
+        let refused = Target::create(&directory.0).map(|_| ());
         let error = refused.expect_err("it is no file").to_string();
         assert!(error.contains("name a file in it"), "{error}");
-        assert!(!naming::beside(&folder.0, ".part").exists());
+        assert!(!naming::beside(&directory.0, ".part").exists());
     }
 
     /// The final rename would replace the pipe with a file. Scripts write to `/dev/stdout`, and
     /// root can rename in `/dev`.
     #[test]
     fn a_pipe_is_refused_before_anything_is_copied() {
-        let folder = Folder::new("pipe");
-        let pipe = folder.0.join("pipe");
+        let directory = TestDirectory::new("pipe");
+        let pipe = directory.0.join("pipe");
         let made = std::process::Command::new("mkfifo").arg(&pipe).status();
         assert!(made.expect("it is on every system").success());
         let refused = Target::create(&pipe).map(|_| ());
@@ -255,9 +255,9 @@ pub(super) mod tests {
     /// The link points to the backup disk, even before the first backup exists.
     #[test]
     fn a_link_stays_and_the_backup_is_where_it_leads() {
-        let folder = Folder::new("link");
-        let (link, disk) = (folder.0.join("latest.backup"), folder.0.join("disk"));
-        fs::create_dir(&disk).expect("the folder is ours");
+        let directory = TestDirectory::new("link");
+        let (link, disk) = (directory.0.join("latest.backup"), directory.0.join("disk"));
+        fs::create_dir(&disk).expect("the test directory is writable");
         symlink("disk/latest.backup", &link).expect("nothing is there");
         let place = disk.join("latest.backup");
         for before in [None, Some("an older one")] {
@@ -273,8 +273,8 @@ pub(super) mod tests {
     /// A killed backup leaves its `.part` file behind, unlocked.
     #[test]
     fn what_a_killed_backup_left_is_written_over() {
-        let folder = Folder::new("left");
-        let file = folder.0.join("a.backup");
+        let directory = TestDirectory::new("left");
+        let file = directory.0.join("a.backup");
         fs::write(naming::beside(&file, ".part"), b"half a backup").expect("there is room");
         let target = Target::create(&file).expect("it is not locked");
         assert_eq!(fs::read(&target.part).expect("it is there"), b"");
@@ -282,8 +282,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_file_system_that_keeps_no_names_does_not_fail_a_whole_backup() {
-        let folder = Folder::new("shared");
-        let target = Target::create(&folder.0.join("a.backup")).expect("nothing is there");
+        let directory = TestDirectory::new("shared");
+        let target = Target::create(&directory.0.join("a.backup")).expect("nothing is there");
         let synced = |kind: io::ErrorKind| target.named(Err(kind.into()));
         // CIFS returns EINVAL.
         assert!(synced(io::ErrorKind::InvalidInput).is_ok());

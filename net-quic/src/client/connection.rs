@@ -2,13 +2,13 @@
 
 use crate::client::directory::Directory;
 use crate::error::CallError;
-use crate::transport::answers::Parts;
 use crate::transport::call::{ClientRequest, ClientResponse};
 use crate::transport::close;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
 use crate::transport::frame::Frames;
-use crate::transport::handshake::{Refused, Settled};
+use crate::transport::handshake::{Established, Refused};
+use crate::transport::responses::Parts;
 use crate::transport::send_queue::{Pushed, SendQueue};
 use crate::transport::stats::Counter;
 use consensus_core::{
@@ -113,17 +113,17 @@ impl ClientConnection {
     pub(crate) fn start(
         node: NodeId,
         connection: Connection,
-        settled: Settled,
+        established: Established,
         limits: &Limits,
         directory: Arc<Directory>,
     ) -> Arc<Self> {
-        let Settled {
+        let Established {
             send,
             frames,
             hello,
             version,
             ..
-        } = settled;
+        } = established;
         let started = Arc::new(Self {
             node,
             connection,

@@ -34,7 +34,7 @@ use tokio::{
 };
 
 const RUNTIME_ENDED: &str =
-    "the tokio runtime in which this client was made has ended: make another client";
+    "the tokio runtime in which this client was created has shut down: create another client";
 
 /// Delay before a second handshake is started in parallel. A handshake takes far less, unless the
 /// link is slow or the node is busy.
@@ -243,8 +243,8 @@ impl Connector {
             connected.map_err(|why| format!("{address}: {why}"))
         });
         let connection = connected.await.map_err(|why| why.join("; "))?;
-        let settled = handshake::dialled(&connection, &self.hello, &self.limits, node).await;
-        let settled = settled.map_err(|refused| {
+        let established = handshake::dialled(&connection, &self.hello, &self.limits, node).await;
+        let established = established.map_err(|refused| {
             // Read the node's close reason first, because closing overwrites it.
             let told = connection.close_reason().map(|reason| reason.to_string());
             connection.close(close::CLOSED, refused.why.as_bytes());
@@ -254,7 +254,7 @@ impl Connector {
         Ok(ClientConnection::start(
             node,
             connection,
-            settled,
+            established,
             &self.limits,
             directory,
         ))

@@ -97,7 +97,7 @@ impl Leader {
 }
 
 /// A node's address as configured by the application.
-pub(crate) type Told = Result<HostAddress, AddressError>;
+pub(crate) type ConfiguredAddress = Result<HostAddress, AddressError>;
 
 /// The result of a connection attempt. `None` while it is in flight.
 pub(crate) type Connected = Option<Result<Arc<ClientConnection>, String>>;
@@ -130,7 +130,7 @@ struct Failures {
 struct Addresses {
     /// Set by the application. Tried first, because clients may reach nodes at different addresses
     /// than peers do.
-    told: Option<Told>,
+    configured: Option<ConfiguredAddress>,
     /// Additional addresses from the application.
     added: Vec<HostAddress>,
     /// Reported by the group.
@@ -148,14 +148,16 @@ impl KnownNode {
     /// A message, if there is no address.
     pub(crate) fn hosts(&self) -> Result<Vec<HostAddress>, String> {
         let addresses = lock(&self.addresses);
-        let told = addresses.told.as_ref();
-        let all = told.and_then(|told| told.as_ref().ok()).into_iter();
+        let configured = addresses.configured.as_ref();
+        let all = configured
+            .and_then(|configured| configured.as_ref().ok())
+            .into_iter();
         let all = all.chain(&addresses.added).chain(&addresses.learned);
         let all: Vec<_> = all.cloned().collect();
         if !all.is_empty() {
             return Ok(all);
         }
-        Err(match told {
+        Err(match configured {
             Some(Err(error)) => error.to_string(),
             _ => "no address is known for it".into(),
         })
@@ -278,12 +280,12 @@ impl Directory {
 
     /// Sets a node's configured address. A connection to the old address closes after its last
     /// call.
-    pub(crate) fn tell(&self, node: NodeId, address: Told) {
+    pub(crate) fn tell(&self, node: NodeId, address: ConfiguredAddress) {
         let known = self.enter(node);
         let mut addresses = lock(&known.addresses);
         let address = Some(address);
-        if addresses.told != address {
-            addresses.told = address;
+        if addresses.configured != address {
+            addresses.configured = address;
             drop(addresses);
             known.renew();
         }
@@ -317,7 +319,7 @@ impl Directory {
             let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
             nodes.retain(|node, known| {
                 let addresses = lock(&known.addresses);
-                let is_configured = addresses.told.is_some() || !addresses.added.is_empty();
+                let is_configured = addresses.configured.is_some() || !addresses.added.is_empty();
                 drop(addresses);
                 let stays = has_others || is_configured || view.members.contains_key(node);
                 if !stays {

@@ -23,7 +23,7 @@ use consensus_core::{
     runtime::Management,
     service::{Answer, Manage, Refusal},
 };
-use route::{Repeats, What};
+use route::{LeaderRequest, ResendPolicy};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout_at;
 
@@ -114,7 +114,7 @@ impl Client {
         let group = self.group;
         let is_first = group == GroupId::default();
         if !is_first && connection.version() < GROUPS_SINCE {
-            let why = format!("node {node} runs a release that has one group alone");
+            let why = format!("node {node} runs a release that supports only one group");
             return Err(CallError::Denied(why));
         }
         Ok(move |id| match request(id) {
@@ -151,7 +151,7 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = What::Call(client, sequence, body);
+        let what = LeaderRequest::Call(client, sequence, body);
         answer(self.send(node, timeout, |id| what.request(id)).await?)
     }
 
@@ -193,8 +193,8 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = What::Call(client, sequence, body);
-        self.route(timeout, what, Repeats::Never).await
+        let what = LeaderRequest::Call(client, sequence, body);
+        self.route(timeout, what, ResendPolicy::Never).await
     }
 
     /// One attempt of a session's call. Fails as soon as another node is known to lead, so that the
@@ -206,8 +206,8 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = What::Call(client, sequence, body);
-        self.route(timeout, what, Repeats::Once).await
+        let what = LeaderRequest::Call(client, sequence, body);
+        self.route(timeout, what, ResendPolicy::Once).await
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
@@ -266,7 +266,7 @@ impl Client {
         what: Manage,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = What::Manage(what);
+        let what = LeaderRequest::Manage(what);
         answer(self.send(node, timeout, |id| what.request(id)).await?)
     }
 
@@ -318,7 +318,10 @@ impl Client {
 /// Routes requests to the leader. Requires an operator certificate.
 impl Management for Client {
     async fn manage(&self, what: Manage, within: Duration) -> Answer {
-        match self.route(within, What::Manage(what), Repeats::Never).await {
+        match self
+            .route(within, LeaderRequest::Manage(what), ResendPolicy::Never)
+            .await
+        {
             Ok(answer) => answer,
             Err(error) if error.is_unknown() => Answer::Unknown,
             Err(CallError::Denied(_)) => Answer::Refused(Refusal::Unmanaged),
@@ -336,7 +339,9 @@ fn answer(response: ClientResponse) -> Result<Answer, CallError> {
             Err(CallError::AnswerTooLong { size, limit })
         }
         ClientResponse::Denied { why, .. } => Err(CallError::Denied(why)),
-        _ => Err(CallError::Denied("the node answered something else".into())),
+        _ => Err(CallError::Denied(
+            "the node sent an unexpected response".into(),
+        )),
     }
 }
 
@@ -348,6 +353,8 @@ fn text(response: ClientResponse) -> Result<String, CallError> {
             Err(CallError::AnswerTooLong { size, limit })
         }
         ClientResponse::Denied { why, .. } => Err(CallError::Denied(why)),
-        _ => Err(CallError::Denied("the node answered something else".into())),
+        _ => Err(CallError::Denied(
+            "the node sent an unexpected response".into(),
+        )),
     }
 }

@@ -48,12 +48,12 @@ const STABLE_CONNECTION: Duration = Duration::from_millis(50);
 
 /// A request that only the leader can serve.
 #[derive(Clone)]
-pub(super) enum What {
+pub(super) enum LeaderRequest {
     Call(ClientId, Sequence, Bytes),
     Manage(Manage),
 }
 
-impl What {
+impl LeaderRequest {
     pub(super) fn request(self, id: u64) -> ClientRequest {
         match self {
             Self::Call(client, sequence, body) => ClientRequest::Call {
@@ -69,7 +69,7 @@ impl What {
 
 /// Whether a call may be resent to another node while the first node may still execute it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Repeats {
+pub(super) enum ResendPolicy {
     Never,
     /// The service keeps a session, so the call is executed at most once.
     Once,
@@ -127,8 +127,8 @@ impl Client {
     pub(super) async fn route(
         &self,
         timeout: Duration,
-        what: What,
-        repeats: Repeats,
+        what: LeaderRequest,
+        repeats: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let until = deadline::within(timeout);
         let directory = self.directory();
@@ -312,7 +312,7 @@ impl Client {
         connection: &ClientConnection,
         request: impl FnOnce(u64) -> ClientRequest,
         until: Instant,
-        repeats: Repeats,
+        repeats: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let asked = Instant::now();
         let since = self.leader.epoch();
@@ -344,8 +344,8 @@ impl Client {
             };
             self.leader.turn(node, next);
             match repeats {
-                Repeats::Never => std::future::pending().await,
-                Repeats::Once => next,
+                ResendPolicy::Never => std::future::pending().await,
+                ResendPolicy::Once => next,
             }
         };
         tokio::select! {

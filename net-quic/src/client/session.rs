@@ -101,14 +101,16 @@ pub enum SessionError {
     /// register. If the service does not deduplicate, the retry is rejected: check for the call's
     /// effects before making it again, in this or another session.
     #[error(
-        "no node could tell in time whether it was carried out: send a query again; for a command, `Session::repeat` asks \
-         again where calls are remembered, otherwise look for its work before you call again"
+        "no node reported the outcome in time: a query can be sent again; retry a command with \
+         `Session::repeat` if the service deduplicates calls, and otherwise check for its effects \
+         first"
     )]
     Unknown,
     /// The call was executed, but its result exceeds the response size limit. It is not retried,
     /// because the result would be just as large. Request less data per call.
     #[error(
-        "it was carried out, and its result of {size} bytes exceeds the {limit} that are sent: ask for less at a time"
+        "the request was executed, but its result of {size} bytes exceeds the limit of {limit}: \
+         ask for less at a time"
     )]
     AnswerTooLong {
         /// Size of the response in bytes.
@@ -118,7 +120,7 @@ pub enum SessionError {
     },
     /// The call was definitely not executed: the leader was unreachable, or no node would accept
     /// such a call.
-    #[error("no node could be asked: {0}")]
+    #[error("the request could not be sent: {0}")]
     Unreachable(CallError),
     /// The system's random number generator failed.
     #[error("the operating system failed: {0}")]
@@ -135,7 +137,7 @@ impl SessionError {
     ///
     /// assert!(SessionError::Unknown.is_unknown());
     /// assert!(!SessionError::Refused(Refusal::Busy).is_unknown());
-    /// // The one refusal that comes too late to tell:
+    /// // The only rejection after which the outcome is unknown:
     /// assert!(SessionError::Refused(Refusal::SessionExpired).is_unknown());
     /// ```
     #[must_use]
@@ -233,7 +235,7 @@ impl Session {
         let body = body.into();
         async move {
             let until = deadline::within(self.patience);
-            self.carry_out(body, until).await
+            self.execute(body, until).await
         }
     }
 
@@ -257,11 +259,11 @@ impl Session {
             self.begin();
         }
         let until = deadline::within(self.patience);
-        self.carry_out(body.into(), until).await
+        self.execute(body.into(), until).await
     }
 
     /// Sends the call whose sequence number was last [allocated](Self::begin).
-    pub(crate) async fn carry_out(
+    pub(crate) async fn execute(
         &mut self,
         body: Bytes,
         until: Instant,

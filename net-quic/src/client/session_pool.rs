@@ -78,7 +78,7 @@ impl SessionPool {
         let until = deadline::within(timeout);
         let mut session = self.session_until(until).await?;
         session.lent().begin();
-        session.carry_out(body.into(), until).await
+        session.execute(body.into(), until).await
     }
 
     /// Borrows a session for one or a few calls, so that a call with an unknown outcome can be
@@ -162,14 +162,14 @@ impl PooledSession {
         let body = body.into();
         async move {
             let until = deadline::within(self.pool.options.timeout);
-            self.carry_out(body, until).await
+            self.execute(body, until).await
         }
     }
 
     /// Sends the current call, in a new session if this one has expired.
-    async fn carry_out(&mut self, body: Bytes, until: Instant) -> Result<Bytes, SessionError> {
+    async fn execute(&mut self, body: Bytes, until: Instant) -> Result<Bytes, SessionError> {
         let session = self.lent();
-        let result = session.carry_out(body.clone(), until).await;
+        let result = session.execute(body.clone(), until).await;
         let is_refused = matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
         if !is_refused || session.is_unknown {
             return result;
@@ -178,7 +178,7 @@ impl PooledSession {
         let session = self.lent();
         *session = another;
         session.begin();
-        session.carry_out(body, until).await
+        session.execute(body, until).await
     }
 
     /// As [`Session::repeat`].
@@ -190,7 +190,9 @@ impl PooledSession {
     }
 
     const fn lent(&mut self) -> &mut Session {
-        self.session.as_mut().expect("it is taken in `drop` alone")
+        self.session
+            .as_mut()
+            .expect("only `drop` takes the session")
     }
 }
 

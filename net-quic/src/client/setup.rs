@@ -2,7 +2,7 @@
 
 use super::{Client, Inner};
 use crate::client::connector::Connector;
-use crate::client::directory::{Directory, Told};
+use crate::client::directory::{ConfiguredAddress, Directory};
 use crate::error::NetError;
 use crate::pki::identity::Identity;
 use crate::transport::config::Limits;
@@ -136,7 +136,7 @@ impl Client {
         self.inner.connector.show_link();
     }
 
-    fn tell(&self, node: NodeId, address: Told) {
+    fn tell(&self, node: NodeId, address: ConfiguredAddress) {
         self.directory().tell(node, address);
         self.inner.connector.show_link();
     }

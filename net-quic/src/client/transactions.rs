@@ -65,18 +65,20 @@ pub enum TransactionError {
     },
     /// The transaction was not started. It needs at least one participant, and participants must be
     /// distinct nodes of the cluster.
-    #[error("nothing was begun: name participants of this cluster, each once")]
+    #[error(
+        "the transaction was not started: its participants must be distinct nodes of this cluster"
+    )]
     Participants,
     /// The transaction was not started. After [`Refusal::Busy`], retry later;
     /// [`Refusal::NotLeader`] names the coordinator.
-    #[error("nothing was begun: {0}")]
+    #[error("the transaction was not started: {0}")]
     Refused(Refusal),
     /// The transaction was not started because the coordinator was unreachable.
-    #[error("nothing was begun: {0}")]
+    #[error("the transaction was not started: {0}")]
     Unreachable(CallError),
     /// The transaction may be committed, aborted or still running. Submit the same work again with
     /// the same idempotency key.
-    #[error("{0}: ask for the same work again, under the same name")]
+    #[error("{0}: submit the same work again, with the same idempotency key")]
     Unknown(CallError),
 }
 
@@ -288,5 +290,5 @@ impl Transactions {
 }
 
 fn unexpected() -> CallError {
-    CallError::Denied("it answered something else: does it run an `ExternalService`?".into())
+    CallError::Denied("unexpected response: does the node run an `ExternalService`?".into())
 }

@@ -20,81 +20,84 @@ use std::{
     time::Duration,
 };
 
-/// Before a question is asked again.
+/// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Time limit for one attempt to find the leader and change a member's address.
+/// The timeout of one attempt to find the leader and change a member's address.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 /// Why a node is not a member yet.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// It has no certificate, and none can be made: only where `ca.key` is.
+    /// The node has no certificate, and issuing one requires `ca.key`.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// Its disk cannot be formatted.
+    /// The node's data directory cannot be formatted.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// Its number is that of a founder. A blank disk would be started as the founder's, and has forgotten its votes. Nothing
-    /// was made.
+    /// The ID is that of an initial member. A blank disk would start in that member's place without
+    /// its votes. Nothing was created.
     #[error(
-        "node {node} founded the cluster, and a founder's number cannot join: `ClusterDir::start` starts it; if its disk is \
-         lost, remove it (`operator()?.remove`), and join under a number that the cluster never had"
+        "node {node} is an initial member and cannot join: start it with `ClusterDir::start`; if \
+         its disk is lost, remove it (`operator()?.remove`) and join under a node ID that the \
+         cluster has never had"
     )]
     Founder {
-        /// Which node.
+        /// The node's ID.
         node: NodeId,
     },
-    /// It does not start.
+    /// The node does not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// No other node could reach it there. Nothing was made.
-    #[error("others reach node {node} at the address with which it joins: {source}")]
+    /// Other nodes could not dial the address. Nothing was created.
+    #[error("node {node} must join with an address that other nodes can dial: {source}")]
     Address {
-        /// Which node.
+        /// The node's ID.
         node: NodeId,
-        /// Why not.
+        /// The problem with the address.
         source: AddressError,
     },
-    /// Its data folder is a link that leads nowhere, as before its disk is mounted. Nothing was made.
+    /// The data directory is a dangling symlink, perhaps to an unmounted disk. Nothing was created.
     #[error(
-        "{} links to {}, and there is no such folder: mount its disk, and repeat the call. If this node is new, remove the \
-         link, and move the folder to that disk after the first start",
+        "{} links to {}, which does not exist: mount its disk and repeat the call. If this node \
+         is new, remove the link, and move the directory to that disk after the first start",
         link.display(),
         target.display()
     )]
     NotMounted {
-        /// The node's data folder.
+        /// The node's data directory.
         link: PathBuf,
-        /// Where the link leads.
+        /// The symlink's target.
         target: PathBuf,
     },
-    /// The group has not added it. Repeat the call.
-    #[error("the group has not taken node {node} in: {source}")]
+    /// The group has not added the node. Retry the call.
+    #[error("the group has not added node {node}: {source}")]
     Manage {
-        /// Which node.
+        /// The node's ID.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: ManageError,
     },
-    /// The system refused.
+    /// An I/O operation failed.
     #[error("{} cannot be written", path.display())]
     Io {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// The system's error.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// How much of the group's state and log has arrived at a node: the last entry applied, snapshots, and bytes of the next.
+/// A node's catch-up progress: its applied index, the snapshots received, and the bytes of an
+/// incoming one.
 fn received<A: LogProtocol>(node: &ReplicaNode<A>) -> (u64, u64, Option<u64>) {
     let snapshots = node.snapshots();
     let arriving = snapshots.receiving.map(|transfer| transfer.bytes);
     (node.counts().applied, snapshots.received, arriving)
 }
 
-/// Whether a node has its disk. One that only seems to be gone must not be replaced by an empty one.
+/// Whether a node's data directory exists. One that is merely unavailable is an error, because it
+/// must not be replaced by a blank one.
 fn has_disk(data: &Path) -> Result<bool, JoinError> {
     let there = data.try_exists().map_err(|source| JoinError::Io {
         path: data.to_owned(),
@@ -109,8 +112,8 @@ fn has_disk(data: &Path) -> Result<bool, JoinError> {
     }
 }
 
-/// Has `init` make a disk, which gets its own name when it is complete: a folder that was only begun looks like the place
-/// of a volume that is missing, and is never formatted.
+/// Formats a data directory with `init` under a temporary name, then renames it. A half-created
+/// directory would look like the mount point of a missing volume, and never be formatted.
 fn make_disk(
     data: &Path,
     init: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
@@ -128,16 +131,16 @@ fn make_disk(
     made
 }
 
-/// The second line of a node's note while the group looks for it elsewhere.
-const UNTOLD: &str = "the group does not know this address yet";
+/// The second line of a `.joined` file while the group still has the node's old address.
+const ADDRESS_UNRECORDED: &str = "the group does not know this address yet";
 
-/// Writes down where a node listens that the group has taken in, and whether the group knows. Later starts depend on this
-/// file.
-fn note(joined: &Path, address: SocketAddr, is_told: bool) -> io::Result<()> {
+/// Durably writes the `.joined` file: the member's listen address, and whether the group knows it.
+/// Later starts depend on this file.
+fn note(joined: &Path, address: SocketAddr, is_recorded: bool) -> io::Result<()> {
     let new = naming::unfinished(joined);
-    let text = match is_told {
+    let text = match is_recorded {
         true => address.to_string(),
-        false => format!("{address}\n{UNTOLD}"),
+        false => format!("{address}\n{ADDRESS_UNRECORDED}"),
     };
     let write = || {
         let mut file = File::create_new(&new)?;
@@ -153,28 +156,29 @@ fn note(joined: &Path, address: SocketAddr, is_told: bool) -> io::Result<()> {
 }
 
 impl ClusterDir {
-    /// Starts a node that did not found the cluster, at `address`. When it starts for the first time it gets a
-    /// certificate and an empty disk, and the group adds it: this waits until the node has caught up and votes. It gives
-    /// up when a step takes longer than `timeout` and nothing has arrived at the node meanwhile. Later starts are the
-    /// same call, or [`start`](Self::start).
+    /// Starts a node that is not an initial member, at `address`. The first call issues its
+    /// certificate, formats its data directory and adds it to the group, and returns once it has
+    /// caught up and votes. It fails if a step exceeds `timeout` without the node receiving any
+    /// data. For later starts, use the same call or [`start`](Self::start).
     ///
-    /// On a machine without `ca.key`, copy there what every node needs of this folder, with the certificate that
-    /// [`ClusterCa::issue`] makes for the new node's role, and `operator.pem` and `operator.key` for the time of the
-    /// first start. Once no founder is a member any more, name a member by [`with_contacts`](Self::with_contacts) too.
+    /// A machine without `ca.key` needs the files that every node needs, a certificate from
+    /// [`ClusterCa::issue`] for the new node, and for the first start `operator.pem` and
+    /// `operator.key`. If all initial members have been removed, also pass a member to
+    /// [`with_contacts`](Self::with_contacts).
     ///
-    /// The number must be one that the cluster never had: a founder whose disk is lost is removed, and joins under another
-    /// one. To remove a node, see [`operator`](Self::operator).
+    /// The cluster must never have had this node ID. If an initial member has lost its disk, remove
+    /// it (see [`operator`](Self::operator)) and let it join under a new ID.
     ///
-    /// Other nodes and clients reach the node at `address`, so it is never `0.0.0.0` or `[::]`, and has a port.
+    /// Other nodes and clients dial `address`, so it cannot be `0.0.0.0`, `[::]` or port 0.
     ///
-    /// A member whose machine has moved is started by the same call with its new `address`. That needs an operator's files
-    /// once more: the group then tells clients and nodes where it is. If the group cannot be told, the node runs all the same,
-    /// logs a warning, and the next call tries again.
+    /// To move a member, make the same call with its new `address`. That needs the operator's files
+    /// again, to record the address in the group's log. If this fails, the node still runs and logs
+    /// a warning, and the next call retries.
     ///
-    /// Do not drop the future to limit the time, for the reason given at [`start`](Self::start).
+    /// Do not wrap this in a timeout, for the reason given at [`start`](Self::start).
     ///
     /// # Errors
-    /// [`JoinError`]. The call can be repeated, and goes on where it ended.
+    /// [`JoinError`]. Repeating the call resumes where it failed.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -198,7 +202,7 @@ impl ClusterDir {
         if !has_disk {
             make_disk(&data, |dir| {
                 let disk = node::init(dir, settings.cluster, node)?;
-                // It is about the disk before, and would be taken for one about the new disk.
+                // This file describes the previous disk, and must not be applied to the new one.
                 let _ = fs::remove_file(&joined);
                 Ok(disk)
             })?;
@@ -207,7 +211,7 @@ impl ClusterDir {
         let running = self
             .start_with(settings, self.log_limits(), machine)
             .await?;
-        if self.joined_at(node) == Some(address) && !self.is_untold(node) {
+        if self.joined_at(node) == Some(address) && !self.has_unrecorded_address(node) {
             return Ok(running);
         }
         let is_member = joined.exists();
@@ -215,9 +219,9 @@ impl ClusterDir {
             true => Ok(self.readdress(&running, timeout).await),
             false => self.admit(&running, timeout).await.map(|()| true),
         };
-        let noted = admitted.and_then(|is_told| match note(&joined, address, is_told) {
+        let noted = admitted.and_then(|is_recorded| match note(&joined, address, is_recorded) {
             Err(error) if is_member => {
-                // It votes, and the group can do with it.
+                // The node already votes, so keep it running.
                 tracing::warn!("{}: {error}", joined.display());
                 Ok(())
             }
@@ -227,31 +231,31 @@ impl ClusterDir {
             }),
         });
         if let Err(error) = noted {
-            // The caller may repeat the call at once, and the disk has to be closed by then.
+            // The caller may retry immediately, so close the disk first.
             let _ = running.shutdown().await;
             return Err(error);
         }
         Ok(running)
     }
 
-    /// The file that says that the group has taken a node in, and where it listens.
+    /// The file that records that the group has added a node, and its listen address.
     fn joined(&self, node: NodeId) -> PathBuf {
         self.dir.join(format!("node-{node}.joined"))
     }
 
-    /// Where a node listens that the group has taken in.
+    /// The listen address of a node that has joined.
     pub(super) fn joined_at(&self, node: NodeId) -> Option<SocketAddr> {
         let text = fs::read_to_string(self.joined(node)).ok()?;
         text.lines().next()?.parse().ok()
     }
 
-    /// Whether the group looks for a node that has moved where it was before.
-    fn is_untold(&self, node: NodeId) -> bool {
+    /// Whether the group still has the old address of a node that has moved.
+    fn has_unrecorded_address(&self, node: NodeId) -> bool {
         let text = fs::read_to_string(self.joined(node));
-        text.is_ok_and(|text| text.ends_with(UNTOLD))
+        text.is_ok_and(|text| text.ends_with(ADDRESS_UNRECORDED))
     }
 
-    /// The nodes of this folder that the group has taken in.
+    /// The nodes that have joined from this directory.
     pub(super) fn all_joined(&self) -> BTreeMap<NodeId, SocketAddr> {
         let Ok(entries) = fs::read_dir(&self.dir) else {
             return BTreeMap::new();
@@ -265,22 +269,23 @@ impl ClusterDir {
         joined.collect()
     }
 
-    /// Issues a node's certificate, unless it is here with its key.
+    /// Issues a node's certificate, unless it and its key already exist.
     fn certify(&self, node: NodeId) -> Result<(), NetError> {
         let (certificate, key) = self.files(Role::Node(node));
-        // Without the authority's key the start names the file that is missing.
+        // Without the CA's key, the start will report the missing file.
         let is_here = certificate.exists() && key.exists();
         if !is_here && self.dir.join("ca.key").exists() {
             let issued = ClusterCa::load(&self.dir)?.issue(Role::Node(node))?;
-            // Should only the certificate be written, an old key beside it would be taken for its own.
+            // If saving stops after the certificate, an old key would be mistaken for the matching
+            // one.
             let _ = fs::remove_file(&key);
             issued.save(&certificate, &key)?;
         }
         Ok(())
     }
 
-    /// Has the group name the address to which a member has moved. False, with a warning, when it does not: the member votes
-    /// all the same.
+    /// Records a moved member's new address in the group's log. On failure, logs a warning and
+    /// returns false; the member still votes.
     async fn readdress<A: LogProtocol>(&self, running: &ReplicaNode<A>, timeout: Duration) -> bool {
         let (node, address) = (running.id(), running.address());
         let told = tokio::time::timeout(timeout, self.tell(running));
@@ -290,8 +295,9 @@ impl ClusterDir {
         }));
         if let Err(error) = &told {
             tracing::warn!(
-                "node {node} has moved to {address}, and clients on other machines may not find it when it leads: the group \
-                 was not told ({}). The next `join` tells it, with operator.pem and operator.key in {}",
+                "node {node} has moved to {address}, but the group's log could not be updated \
+                 ({}), so clients on other machines may not find it when it leads. The next \
+                 `join` retries, and needs operator.pem and operator.key in {}",
                 explain(error),
                 self.dir.display()
             );
@@ -299,7 +305,8 @@ impl ClusterDir {
         told.is_ok()
     }
 
-    /// Writes a member's present address into the group's log, unless it is there. Asks until it is done.
+    /// Writes a member's current address to the group's log, unless it is there. Retries transient
+    /// errors indefinitely.
     async fn tell<A: LogProtocol>(&self, running: &ReplicaNode<A>) -> Result<(), JoinError> {
         let (node, address) = (running.id(), running.address());
         let known = loop {
@@ -308,12 +315,12 @@ impl ClusterDir {
                 None => tokio::time::sleep(PAUSE).await,
             }
         };
-        // An operator may have named a host, which leads to the new address by itself.
+        // Keep a host name that an operator has set, because it can resolve to the new address.
         if known.is_some_and(|host| host.socket().is_none_or(|known| known == address)) {
             return Ok(());
         }
         let operator = self.operator()?;
-        // It may lead, and the group still tells its old address.
+        // The node itself may lead, while the group still advertises its old address.
         operator.set_address(node, address);
         let context = address.to_string();
         loop {
@@ -325,13 +332,13 @@ impl ClusterDir {
                 {
                     return Err(JoinError::Manage { node, source });
                 }
-                // No leader yet, or another change is under way.
+                // There is no leader yet, or another change is in progress.
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
     }
 
-    /// Has the group add a node that runs, and let it vote.
+    /// Adds a running node to the group as a learner, and promotes it.
     async fn admit<A: LogProtocol>(
         &self,
         running: &ReplicaNode<A>,
@@ -340,7 +347,7 @@ impl ClusterDir {
         let (group, node) = (self.operator()?, running.id());
         let failed = |source| JoinError::Manage { node, source };
         let member = member(node, running.disk(), running.address());
-        // Impossible: an earlier call got so far.
+        // `Impossible` means that an earlier call has already added it.
         match until_known(timeout, |left| group.add_learner(member.clone(), left)).await {
             Ok(_) | Err(ManageError::Impossible) => {}
             Err(error) => return Err(failed(error)),
@@ -349,7 +356,8 @@ impl ClusterDir {
             let before = received(running);
             match until_known(timeout, |left| group.promote(node, left)).await {
                 Ok(_) => return Ok(()),
-                // An earlier call got so far, or it cannot be: the members tell, once they are known here.
+                // Either an earlier call has promoted the node, or it cannot be promoted. The
+                // membership shows which, once it arrives here.
                 Err(error @ ManageError::Impossible) => {
                     let votes = async {
                         while !running.group().is_some_and(|group| group.is_voter(node)) {
@@ -359,7 +367,8 @@ impl ClusterDir {
                     let votes = tokio::time::timeout(timeout, votes).await;
                     return votes.map_err(|_| failed(error));
                 }
-                // A large state takes longer than a step. Unknown: the time was up while the leader was asked.
+                // A large state takes longer than one step, so continue while data arrives.
+                // `Unknown` means that the timeout expired during a request to the leader.
                 Err(ManageError::NotCaughtUp(_) | ManageError::Unknown)
                     if received(running) != before => {}
                 Err(error) => return Err(failed(error)),
@@ -373,9 +382,9 @@ mod tests {
     use super::*;
     use consensus_core::ClusterId;
 
-    /// A full disk, for example.
+    /// For example, the disk was full.
     #[test]
-    fn a_disk_of_which_only_the_folder_was_made_is_made_by_the_next_call() {
+    fn an_interrupted_format_is_repeated_by_the_next_call() {
         let dir = std::env::temp_dir().join(format!("net-quic-join-{}", std::process::id()));
         let data = dir.join("data-4");
         let full = make_disk(&data, |dir| {

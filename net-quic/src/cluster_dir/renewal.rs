@@ -1,5 +1,5 @@
-//! Certificate renewal while nodes and clients run. All certificates of a cluster are issued on one day, so without
-//! renewal they would all expire on one day.
+//! Renews certificates while nodes and clients run. All certificates of a cluster are issued on the
+//! same day, and would otherwise expire together.
 
 use super::ClusterDir;
 use crate::{
@@ -24,31 +24,32 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// A certificate is renewed when it is valid for no longer than this.
+/// A certificate is renewed this long before it expires.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The same for a certificate of an authority that is being replaced. Others refuse one of the new authority until they have
-/// read its certificate, for which an operator has time until then.
+/// The same for a certificate of a CA that is being replaced. Peers reject certificates of the new
+/// CA until they trust it, so the operator gets as much time as possible to distribute it.
 const EXCHANGED_BEFORE: Duration = Duration::from_secs(24 * 3600);
 
-/// How long it waits before it looks again, at least and at most.
+/// The shortest and the longest interval between checks of the directory.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15 * 60));
 
-/// How long after it was first seen a list of revoked certificates is used. By then every process that uses this folder has
-/// looked into it twice, and has its new key. A process that still had the old one would be cut off until it looks again.
-/// A revoked key is refused within an hour: this and the time until the first look.
+/// The delay between first seeing a revocation list and enforcing it. By then every process that
+/// uses this directory has checked it twice and loaded its new key; otherwise it would be cut off
+/// until its next check. With the time until the first check, a revoked key is rejected within an
+/// hour.
 const REVOKED_AFTER: Duration = PAUSE.1.saturating_mul(2);
 
 type Lists = Vec<CertificateRevocationListDer<'static>>;
 
-/// Makes a node or a client use an identity.
+/// Switches a node or a client to a new identity.
 pub(super) type Reload<T> = for<'a> fn(&'a T, &'a Identity) -> BoxFuture<'a, Result<(), NetError>>;
 
 const RELOAD_NODE: Reload<Endpoint> = |node, identity| Box::pin(node.reload_if_accepted(identity));
 
-/// Has `owner` use what is new in the cluster's folder: another certificate, which was renewed here or which an operator has
-/// put in its place; other authorities; further lists of revoked certificates.
-/// `ends` tells when the owner's certificate expires, and `revoked` the lists that it has. Returns once the owner is gone.
+/// Polls the cluster directory, and reloads `owner` when it has a new certificate, other CAs or
+/// more revocation lists. `ends` is the expiry of the owner's certificate, and `revoked` returns
+/// its lists. Returns once the owner is dropped.
 pub(super) async fn watch<T>(
     cluster: ClusterDir,
     role: Role,
@@ -57,7 +58,8 @@ pub(super) async fn watch<T>(
     revoked: fn(&T) -> Lists,
     reload: Reload<T>,
 ) {
-    // Only a change of the files is news: the program may have given its owner another certificate or other authorities.
+    // React only to changes of the files, because the program may have given `owner` another
+    // certificate or other CAs itself.
     let files = [cluster.files(role).0, cluster.dir.join("ca.pem")];
     let read = move || -> Result<_, NetError> {
         let [own, trusted] = &files;
@@ -80,11 +82,12 @@ pub(super) async fn watch<T>(
                 Err(_) => return,
             }
         }
-        let folder = cluster.clone();
+        let directory = cluster.clone();
         let found = blocking(move || {
-            let found = folder.without_lists(role)?;
-            // Without its lists, an owner that runs still has its own, and needs the certificate all the same.
-            let (lists, unread) = match folder.lists(&found) {
+            let found = directory.without_lists(role)?;
+            // If the lists are unreadable, the owner keeps its current ones but still gets the
+            // certificate.
+            let (lists, unread) = match directory.lists(&found) {
                 Ok(lists) => (lists, None),
                 Err(error) => (Vec::new(), Some(error)),
             };
@@ -97,7 +100,8 @@ pub(super) async fn watch<T>(
         let taken = async {
             let (found, unread) = found?;
             let present = [found.chain().to_vec(), found.trust().to_vec()];
-            // One of another authority or for another key may end sooner than that in use.
+            // A certificate from another CA or for another key may expire sooner than the current
+            // one.
             let has_changed = seen.as_ref().is_some_and(|seen| *seen != present);
             let is_longer = found.name().not_after > not_after;
             let (found, has_more) = with_lists(found, revoked(&owner), &mut lists_seen);
@@ -107,26 +111,29 @@ pub(super) async fn watch<T>(
             seen = Some(present);
             unread.map_or(Ok(()), Err)
         };
-        // The owner goes on with what it has.
+        // On an error the owner keeps its current identity.
         let error = taken.await.err().map(|error| error.to_string());
         let error = error.unwrap_or_default();
         if !error.is_empty() && error != told {
-            let folder = cluster.dir.display();
-            tracing::warn!("not all that is in {folder} for {role} is used: {error}");
+            let directory = cluster.dir.display();
+            tracing::warn!(
+                "cannot reload all certificate files of {role} from {directory}: {error}"
+            );
         }
         told = error;
     }
 }
 
-/// An identity with the lists that its owner has as well, and whether it has any that the owner lacks. A program may have
-/// given its owner lists that are not in the folder. `seen` tells when each list of the folder was first seen.
+/// Merges the owner's lists, which may come from elsewhere, into the identity `found`. Also returns
+/// whether the result has a list that the owner lacks. `seen` records when each list in the
+/// directory was first seen.
 fn with_lists(
     found: Identity,
     used: Lists,
     seen: &mut SortedMap<Vec<u8>, Instant>,
 ) -> (Identity, bool) {
     let now = Instant::now();
-    // The newest go first: of two lists of an authority, TLS reads the first.
+    // Put the newest first, because TLS consults only the first list of each CA.
     let mut lists = found.revoked().to_vec();
     lists.retain(|list| {
         let since = *seen.entry(list.to_vec()).or_insert(now);
@@ -141,8 +148,8 @@ fn with_lists(
     (found.revoking(lists), has_more)
 }
 
-/// Whether a certificate ends within this time, or has ended.
-fn ends_within(certificate: &Path, time: Duration) -> Result<bool, NetError> {
+/// Whether a certificate has expired or expires within `time`.
+fn expires_within(certificate: &Path, time: Duration) -> Result<bool, NetError> {
     let chain = identity::certificates(certificate)?;
     let name = chain.first().map(Name::of).transpose()?;
     let soon = platform::wall_clock() + time;
@@ -150,18 +157,18 @@ fn ends_within(certificate: &Path, time: Duration) -> Result<bool, NetError> {
 }
 
 impl ClusterDir {
-    /// The certificate and key of a role. It refuses the certificates that `revoked.pem` in this folder revokes, if there is
-    /// such a file. A certificate that ends within 30 days is renewed if the authority's key
-    /// is in this folder: a cluster outlives its certificates. While the authority is [replaced](ClusterCa::replace), those of
-    /// the old one are renewed on their last day: before that, nodes may not know the new one.
+    /// Loads the identity of `role`, including the revocation lists in `revoked.pem` if that
+    /// exists. If `ca.key` is in this directory, first renews a certificate that expires within 30
+    /// days. During a [CA rotation](ClusterCa::replace), certificates of the old CA are renewed
+    /// only on their last day, because nodes may not trust the new CA yet.
     ///
-    /// Nodes and clients that this folder has started look every 15 minutes whether another certificate, other authorities or
-    /// more revoked certificates are here, and use them without a restart. They begin to refuse revoked certificates half an
-    /// hour later, when every process that uses this folder has its new key. To have a node do so at once, call
-    /// `node.reload(&cluster.identity(Role::Node(node.id()))?)`.
+    /// Nodes and clients started from this directory check it every 15 minutes, and load new
+    /// certificates, CAs and revocation lists without a restart. They enforce a new list 30 minutes
+    /// later, when every process that uses the directory has its new key. To apply changes to a
+    /// node immediately, call `node.reload(&cluster.identity(Role::Node(node.id()))?)`.
     ///
     /// # Errors
-    /// When they cannot be read, or the certificate has ended and cannot be renewed.
+    /// If the files cannot be read, or the certificate has expired and cannot be renewed.
     pub fn identity(&self, role: Role) -> Result<Identity, NetError> {
         let identity = self.without_lists(role)?;
         let lists = self.lists(&identity)?;
@@ -181,7 +188,7 @@ impl ClusterDir {
     fn without_lists(&self, role: Role) -> Result<Identity, NetError> {
         let (certificate, key) = self.files(role);
         if self.dir.join("ca.key").exists()
-            && ends_within(&certificate, RENEWED_BEFORE)?
+            && expires_within(&certificate, RENEWED_BEFORE)?
             && let Err(error) = self.renew_in_time(&certificate, &key)
         {
             tracing::warn!("the certificate of {role} expires soon and is not renewed: {error}");
@@ -197,25 +204,25 @@ impl ClusterDir {
         }
     }
 
-    /// Renews a certificate, unless it can wait until all nodes trust the authority that would sign it.
+    /// Renews a certificate, unless that can wait until all nodes trust the new CA.
     fn renew_in_time(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
         let authority = ClusterCa::load(&self.dir)?;
         let trusted = identity::certificates(&self.dir.join("ca.pem"))?;
         let own = identity::certificates(certificate)?;
         let is_of_another = trusted.len() > 1 && !authority.has_issued(&own[0]);
-        if is_of_another && !ends_within(certificate, EXCHANGED_BEFORE)? {
+        if is_of_another && !expires_within(certificate, EXCHANGED_BEFORE)? {
             return Ok(());
         }
         authority.renew(certificate, key, VALIDITY).map(drop)
     }
 
-    /// Renews all certificates of this folder whose keys are here, for the same keys. For a cluster on several machines:
-    /// call this every 60 days where `ca.key` is, then copy `node-N.pem` to node N and `client.pem` to the clients. They
-    /// use it within an hour.
+    /// Renews every certificate in this directory whose key is here, keeping the keys. For a
+    /// cluster on several machines, call this every 60 days on the machine with `ca.key`, then copy
+    /// `node-N.pem` to node N and `client.pem` to the clients. They load it within an hour.
     ///
     /// # Errors
-    /// When the authority's key is not here, or a certificate or key cannot be read or written. The others are renewed all
-    /// the same.
+    /// If `ca.key` is missing, or a certificate or key cannot be read or written. The other
+    /// certificates are still renewed.
     pub fn renew(&self) -> Result<Vec<Name>, NetError> {
         let authority = ClusterCa::load(&self.dir)?;
         let unread = |source| NetError::File {
@@ -230,13 +237,13 @@ impl ClusterDir {
             .map_err(unread)?;
         files.retain(|file| {
             let is_certificate = file.extension().is_some_and(|kind| kind == "pem");
-            // A Mac leaves a `._client.pem` beside `client.pem` on other systems' disks.
+            // macOS leaves a `._client.pem` beside `client.pem` on foreign file systems.
             let name = file.file_name().unwrap_or_default().as_encoded_bytes();
             is_certificate
                 && !name.starts_with(b".")
                 && !file.ends_with("ca.pem")
                 && file.with_extension("key").exists()
-                && !is_of_others(file)
+                && !is_foreign_certificate(file)
         });
         files.sort();
         let renewed = files.iter().map(|file| {
@@ -245,13 +252,14 @@ impl ClusterDir {
                 tracing::warn!("{} is not renewed: {error}", file.display());
             })
         });
-        // The first error ends the second collection alone.
+        // Collect twice, so that an error does not stop the remaining renewals.
         let renewed: Vec<_> = renewed.collect();
         renewed.into_iter().collect()
     }
 
-    /// Has a node use the certificates that are renewed in this folder, without a restart. Nodes that this folder
-    /// [starts](Self::start) do so anyway; this is for one that was started with its [settings](Self::settings) alone.
+    /// Makes a node load renewed certificates from this directory without a restart.
+    /// [`start`](Self::start) already does this, so call it only for a node that you started
+    /// yourself from its [settings](Self::settings).
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -270,8 +278,9 @@ impl ClusterDir {
     }
 }
 
-/// Whether a file begins with the certificate of an authority, such as a saved one, or of another program.
-fn is_of_others(file: &Path) -> bool {
+/// Whether a file starts with a CA certificate, such as a saved copy, or with another program's
+/// certificate.
+fn is_foreign_certificate(file: &Path) -> bool {
     let Ok(all) = identity::certificates(file) else {
         return false;
     };
@@ -287,9 +296,9 @@ mod tests {
         sync::{Arc, Mutex},
     };
 
-    /// On tokio's clock, on which hours take no time.
+    /// Uses tokio's paused clock, so hours pass instantly.
     #[tokio::test(start_paused = true)]
-    async fn a_running_process_takes_what_is_new_in_its_folder_and_lists_after_keys() {
+    async fn a_running_process_reloads_new_keys_and_later_revocation_lists() {
         let dir = std::env::temp_dir().join(format!("net-quic-gains-{}", std::process::id()));
         let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
         let (role, authority) = (Role::Client, ClusterCa::load(&dir).unwrap());
@@ -325,7 +334,7 @@ mod tests {
         };
         until(&|used| used.trust().len() == 1).await;
 
-        // As `cargo xtask certs DIR --replace client` does, in the folder that all processes use.
+        // Like `cargo xtask certs DIR --replace client`, in the directory that all processes use.
         let (list, replaced) = (revoke(role), Instant::now());
         fs::write(dir.join("revoked.pem"), identity::pem("X509 CRL", &list)).unwrap();
         let new = authority.issue(role).unwrap();
@@ -334,10 +343,10 @@ mod tests {
         assert_eq!(owner.lock().unwrap().revoked().len(), 1, "not yet");
         until(&|used| used.revoked().len() == 2).await;
         assert_eq!(owner.lock().unwrap().revoked(), [list, own]);
-        // Another process may not have looked before.
+        // Until then, another process may not have checked the directory.
         assert!(replaced.elapsed() >= 2 * PAUSE.1);
 
-        // As when the disk with the list is not mounted, which keeps no new key from its use.
+        // The disk with the list is not mounted, which must not block a new key.
         fs::remove_file(dir.join("revoked.pem")).unwrap();
         symlink("unmounted/revoked.pem", dir.join("revoked.pem")).unwrap();
         let new = authority.issue(role).unwrap();
@@ -352,7 +361,7 @@ mod tests {
         fs::write(dir.join("ca.pem"), both).unwrap();
         until(&|used| used.trust().len() == 2).await;
 
-        // It ends sooner than the one in use.
+        // This certificate expires sooner than the one in use.
         let now = SystemTime::now();
         let new = other.issue_between(role, now - PAUSE.1, now + VALIDITY / 2);
         let new = new.unwrap();

@@ -1,11 +1,11 @@
-//! Puts a replica together: protocol, service, snapshots and what shows it to others.
+//! Assembles a replica from its protocol, service, snapshot store and status sources.
 
 use super::{
     Calls, GROUP, LogProtocol, RunningNode, StartError,
     backup::Backups,
     checksums::{self, Checksums},
+    directory::DataDirectory,
     disk_state::{self, OpenedLog},
-    folder::Folder,
     full_disk::FullDisk,
     inspect,
     participation::Participation,
@@ -26,13 +26,13 @@ use consensus_core::{
 };
 use std::{net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
-/// Heartbeats in a row without a request after which a leader offers rest.
-const RESTS_AFTER: u8 = 10;
-/// The same for the groups of a host. Where requests are spread over thousands, each wakes a group, and the heartbeats that
-/// follow are most of what it costs.
-const HOSTED_RESTS_AFTER: u8 = 3;
+/// The number of consecutive heartbeats without a request after which a leader proposes to quiesce.
+const QUIESCE_AFTER: u8 = 10;
+/// The same for a host's groups. With requests spread over thousands of groups, each request wakes
+/// one, and the heartbeats that follow are most of its cost.
+const HOSTED_QUIESCE_AFTER: u8 = 3;
 
-/// Waits for the end of a replica, and says why it has failed.
+/// Resolves when a replica has stopped, with the reason if it failed.
 pub(super) type Ended = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 type MadeService<A> = Result<Box<dyn Service<A> + Send>, StartError>;
@@ -60,7 +60,7 @@ pub(super) fn any_service<A: Runnable>(
 /// For a state machine, which may have a state on disk that belongs to the log in `directory`.
 pub(super) fn replica_service<A: LogProtocol, S: StateMachine + Send + 'static>(
     mut replica: runtime::Replica<S>,
-    directory: Option<Folder>,
+    directory: Option<DataDirectory>,
 ) -> impl MakeService<A> {
     move |_: &A::Options, _: &Members, _, log| -> MadeService<A> {
         disk_state::bind(replica.machine_mut(), log, directory.as_ref())?;
@@ -70,24 +70,24 @@ pub(super) fn replica_service<A: LogProtocol, S: StateMachine + Send + 'static>(
 
 /// The node on which a replica runs.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct NodeContext {
     pub(super) node: NodeId,
     pub(super) boot: Boot,
     pub(super) address: SocketAddr,
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) report: wal::Report,
-    /// The node ends with this replica.
-    pub(super) is_alone: bool,
-    /// It exchanges signs of life with other nodes. Only then may its groups rest.
-    pub(super) has_pulses: bool,
+    /// The node has only this replica, and stops with it.
+    pub(super) is_single_group: bool,
+    /// The node exchanges liveness probes with its peers, without which no group may quiesce.
+    pub(super) has_liveness_probes: bool,
     pub(super) awake: runtime::AwakeGroups,
-    /// Of the calls of all its groups.
+    /// Request durations across all groups.
     #[cfg(feature = "monitor")]
-    pub(super) durations: monitor::Durations,
+    pub(super) durations: monitor::RequestDurations,
 }
 
-/// A transport whose type the runtime does not know: it is compiled for each that it knows. Not an implementation for
-/// boxes in general: programs may have one of their own.
+/// A type-erased transport, so that the runtime is not instantiated per transport type. It is a
+/// newtype because a blanket implementation for `Box` could conflict with one in a user's crate.
 struct AnyTransport<M>(Box<dyn Transport<M>>);
 
 impl<M: 'static> Transport<M> for AnyTransport<M> {
@@ -108,7 +108,7 @@ impl<M: 'static> Transport<M> for AnyTransport<M> {
     }
 }
 
-/// What a replica is made of, beside its protocol, its node and its network.
+/// The parts of a replica other than its protocol, node and transport.
 pub(super) struct Assembly {
     pub(super) group: GroupId,
     pub(super) own_disk: OwnDisk,
@@ -122,34 +122,34 @@ pub(super) struct Assembly {
 }
 
 impl Assembly {
-    /// Starts it. Also returns the clients' side, which is not served yet.
+    /// Starts the replica. Also returns its client gateway, which the caller has to register.
     pub(super) fn run<A: Runnable>(
         self,
         protocol: A::Options,
-        place: Place,
+        node_context: NodeContext,
         inbox: Inbox<A::Message>,
         transport: Box<dyn Transport<A::Message>>,
         service: impl MakeService<A>,
     ) -> Result<(RunningNode<A>, Calls), StartError> {
-        let Place {
+        let NodeContext {
             node,
             boot,
             address,
             endpoint,
             report,
-            is_alone,
-            has_pulses,
+            is_single_group,
+            has_liveness_probes,
             awake,
             #[cfg(feature = "monitor")]
             durations,
-        } = place;
-        let told = SnapshotReports::default();
+        } = node_context;
+        let snapshot_reports = SnapshotReports::default();
         let transfers: Option<Arc<SnapshotTransfers>> = self
             .snapshots
-            .map(|store| endpoint.transfers(self.group, store, told.clone()));
+            .map(|store| endpoint.transfers(self.group, store, snapshot_reports.clone()));
         let snapshots = transfers.clone().map(|transfers| Snapshots {
             keeper: Arc::new(Keeper(transfers)),
-            reports: told,
+            reports: snapshot_reports,
         });
         let frame_bytes_max = endpoint.frame_bytes_max() as usize;
         let protocol = A::within(protocol, frame_bytes_max);
@@ -170,7 +170,7 @@ impl Assembly {
         }
         let hands_over =
             A::CONTRACT == Contract::ReplicatedLog && !A::is_led_from_outside(&protocol);
-        // Wrong options are reported by the start.
+        // Invalid options are reported when the runtime starts.
         #[cfg(feature = "monitor")]
         let is_led =
             A::config(&protocol, &self.members, node).is_ok_and(|config| A::elects_leader(&config));
@@ -192,11 +192,11 @@ impl Assembly {
             transport: AnyTransport(transport),
         };
         let mut context = runtime::Context::default();
-        context.rests_after = has_pulses.then_some(match is_alone {
-            true => RESTS_AFTER,
-            false => HOSTED_RESTS_AFTER,
+        context.rests_after = has_liveness_probes.then_some(match is_single_group {
+            true => QUIESCE_AFTER,
+            false => HOSTED_QUIESCE_AFTER,
         });
-        context.among = (!is_alone).then_some(&awake);
+        context.among = (!is_single_group).then_some(&awake);
         context.own_disk = Some(self.own_disk);
         context.records = Some(&self.records);
         let running = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
@@ -224,7 +224,7 @@ impl Assembly {
             checksums.start(&endpoint, replica, Box::pin(running.ended()));
         }
         let participation = Participation::new(&endpoint, self.group, A::CONTRACT, running.watch());
-        let inspected = Arc::new(inspect::Inspected {
+        let status_source = Arc::new(inspect::StatusSource {
             participation: participation.clone(),
             algorithm: A::NAME,
             node,
@@ -235,10 +235,10 @@ impl Assembly {
             stats: endpoint.stats(),
             transfers: transfers.clone(),
             checksums,
-            look: Box::new(endpoint.look_later()),
-            round_trips: Box::new(endpoint.round_trips_later()),
+            look: Box::new(endpoint.weak_status()),
+            round_trips: Box::new(endpoint.weak_round_trips()),
             #[cfg(feature = "monitor")]
-            members: Box::new(endpoint.members_later()),
+            members: Box::new(endpoint.weak_members()),
             #[cfg(feature = "monitor")]
             is_led,
             #[cfg(feature = "monitor")]
@@ -255,7 +255,7 @@ impl Assembly {
         let calls = Calls {
             participation,
             node,
-            lose: endpoint.lose_replica_later(self.group),
+            lose: endpoint.weak_report_replica_lost(self.group),
             group: self.group,
             handle: running.handle().clone(),
             watch: running.watch(),
@@ -266,7 +266,7 @@ impl Assembly {
         let node = RunningNode {
             running,
             endpoint,
-            is_alone,
+            is_single_group,
             address,
             boot,
             disk: self.own_disk.id(),
@@ -275,7 +275,7 @@ impl Assembly {
             freeing: None,
             backups,
             preferences: preference::Preferences::default(),
-            inspected,
+            status_source,
             #[cfg(feature = "monitor")]
             durations,
         };

@@ -1,4 +1,4 @@
-//! A node's side of a backup: its state is kept as a snapshot, and read while the node goes on.
+//! The node's side of a backup: saves the state as a snapshot, and serves it while the node runs.
 
 use super::RunningNode;
 use crate::{
@@ -21,17 +21,17 @@ use std::{
 use tokio::time::Instant;
 use tokio::time::sleep;
 
-/// A snapshot that was not read for this long is released: its client has given up.
-const UNREAD: Duration = Duration::from_secs(600);
-/// Bytes of one answer at most.
-const PIECE_MAX: u32 = 4 << 20;
-/// A state that is behind is looked at again after this.
+/// A snapshot that has not been read for this long is released, because its client has given up.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The most bytes in one response.
+const CHUNK_BYTES_MAX: u32 = 4 << 20;
+/// The polling interval while waiting for the state machine to catch up.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// One reader at a time: a file need not let several threads read.
+/// Behind a mutex, because a file need not support concurrent reads.
 type OpenFile = Arc<Mutex<Outgoing>>;
 
-/// Snapshots that are being read. As long as one is, its file stays.
+/// The snapshots that backups are reading. Their files are not deleted meanwhile.
 pub(super) struct Backups {
     transfers: Arc<SnapshotTransfers>,
     watch: Watch,
@@ -41,8 +41,8 @@ pub(super) struct Backups {
 struct Reading {
     file: OpenFile,
     since: Instant,
-    /// Several backups were given it. An answer may be lost and asked for again, so it is not known which of them have read it to
-    /// the end.
+    /// Several backups use this snapshot. A lost response may be requested again, so it is unknown
+    /// which of them have finished.
     is_shared: bool,
 }
 
@@ -59,8 +59,8 @@ impl Backups {
         self.reading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A backup has read the snapshot to the end, or has given up. If it was the only one, the file may go when a newer one is
-    /// there; otherwise once it is [unread](UNREAD).
+    /// Called when a backup has finished or given up. If it was the only reader, a newer snapshot
+    /// may now replace the file. A shared snapshot is released only after [`IDLE_TIMEOUT`].
     fn release(&self, id: SnapshotId) {
         let mut reading = self.reading();
         if reading.get(&id).is_some_and(|read| !read.is_shared) {
@@ -68,8 +68,8 @@ impl Backups {
         }
     }
 
-    /// Waits until the state has everything up to `from`, and saves it as a snapshot, unless there is one
-    /// already that has it.
+    /// Waits until `from` is applied, and returns a snapshot that includes it. Takes a new snapshot
+    /// if necessary.
     pub(super) async fn keep(&self, from: Index) -> Result<(Manifest, OpenFile), BackupError> {
         tokio::select! {
             biased;
@@ -83,7 +83,7 @@ impl Backups {
         while watch.changed().await {}
     }
 
-    /// Never returns when the node ends meanwhile: its application may have panicked.
+    /// Never returns if the node stops meanwhile, for example because its application panicked.
     async fn keep_while_it_runs(&self, from: Index) -> Result<(Manifest, OpenFile), BackupError> {
         while self.watch.counts().applied < from.0 {
             sleep(PAUSE).await;
@@ -94,7 +94,7 @@ impl Backups {
         let mut keeps = self.transfers.keeps.subscribe();
         let _retained = self.transfers.store.retain_full();
         if let Some(found) = self.newest(from)?
-            && self.is_still_whole(found.0.id).await
+            && self.is_intact(found.0.id).await
         {
             return Ok(found);
         }
@@ -111,18 +111,19 @@ impl Backups {
         }
     }
 
-    /// Reads an older snapshot once more: every backup of one that the disk has damaged since would fail. The next state takes
-    /// its place.
-    async fn is_still_whole(&self, id: SnapshotId) -> bool {
+    /// Verifies an existing snapshot again. If it has been corrupted on disk, every backup of it
+    /// would fail, so a new snapshot has to replace it.
+    async fn is_intact(&self, id: SnapshotId) -> bool {
         let store = Arc::clone(&self.transfers.store);
         let Err(error) = blocking(move || store.verify_again(id)).await else {
             return true;
         };
         tracing::error!(
-            "a snapshot that was whole cannot be backed up, and the present state takes its place; check this node's disk: {}",
+            "cannot back up a snapshot that is now corrupt, so a new one replaces it; check this \
+             node's disk: {}",
             error.problem()
         );
-        // The new one may have its id.
+        // The new snapshot may have the same ID.
         self.reading().remove(&id);
         false
     }
@@ -135,16 +136,16 @@ impl Backups {
         };
         match self.open(manifest.id, true) {
             Ok(file) => Ok(Some((manifest, file))),
-            // A newer one has just taken its place.
+            // A newer snapshot has just replaced it.
             Err(SnapshotError::Missing { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Opens a snapshot for a backup that `begins`, or goes on.
+    /// Opens a snapshot. `begins` is true for a new backup, and false for a further read.
     fn open(&self, id: SnapshotId, begins: bool) -> Result<OpenFile, SnapshotError> {
         let mut reading = self.reading();
-        reading.retain(|_, reading| reading.since.elapsed() < UNREAD);
+        reading.retain(|_, reading| reading.since.elapsed() < IDLE_TIMEOUT);
         let (file, is_shared) = match reading.get(&id) {
             Some(read) => (Arc::clone(&read.file), read.is_shared || begins),
             None => {
@@ -163,17 +164,18 @@ impl Backups {
         Ok(file)
     }
 
-    /// Looks after a while whether the client has given up, for no other backup may come that would notice.
+    /// Releases the snapshot on a timer if its client gives up, because no later backup may come to
+    /// do so.
     fn release_if_unread(&self, id: SnapshotId) {
         let reading = Arc::downgrade(&self.reading);
         self.transfers.spawn(async move {
             loop {
-                sleep(UNREAD).await;
+                sleep(IDLE_TIMEOUT).await;
                 let Some(reading) = reading.upgrade() else {
                     return;
                 };
                 let mut reading = reading.lock().unwrap_or_else(PoisonError::into_inner);
-                let is_read = |reading: &Reading| reading.since.elapsed() < UNREAD;
+                let is_read = |reading: &Reading| reading.since.elapsed() < IDLE_TIMEOUT;
                 if !reading.get(&id).is_some_and(is_read) {
                     reading.remove(&id);
                     return;
@@ -182,7 +184,7 @@ impl Backups {
         });
     }
 
-    /// Some bytes; none at the end.
+    /// Reads a chunk of a snapshot. Returns no bytes at its end.
     pub(super) async fn read(
         &self,
         id: SnapshotId,
@@ -190,13 +192,14 @@ impl Backups {
         bytes: u32,
     ) -> Result<Bytes, BackupError> {
         let file = self.open(id, false).map_err(|error| match error {
-            // It says how to repair a log that has lost its snapshot. This one rests on a newer snapshot.
+            // `Missing` tells the operator to repair the log. Here the log is fine, and has merely
+            // moved on to a newer snapshot.
             SnapshotError::Missing { .. } => BackupError::Outdated,
             error => error.into(),
         })?;
         let (read, size) = blocking(move || {
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
-            let read = file.read(offset, bytes.min(PIECE_MAX) as usize)?;
+            let read = file.read(offset, bytes.min(CHUNK_BYTES_MAX) as usize)?;
             Ok::<_, SnapshotError>((read, file.size()))
         })
         .await?;
@@ -208,14 +211,14 @@ impl Backups {
 }
 
 impl<A: Runnable> RunningNode<A> {
-    /// Writes the state of this node's replicated log into `file`, with the sessions of its clients, while it
-    /// goes on serving: everything that this node has applied by now is in it. At the leader that is everything
-    /// acknowledged; [`Client::backup`](crate::Client::backup) makes sure of that at any node.
+    /// Writes this node's state, including client sessions, to `file` while the node keeps serving.
+    /// The backup contains everything that this node has applied. On the leader that is every
+    /// acknowledged command; [`Client::backup`](crate::Client::backup) guarantees this on any node.
     ///
-    /// The file appears under its name when it is whole, and takes the place of an older one.
+    /// The file is renamed into place when it is complete, replacing an older one.
     ///
     /// # Errors
-    /// [`BackupError`]; a file that was there is still there.
+    /// [`BackupError`]. An existing file is left unchanged.
     pub async fn backup(&self, file: &Path) -> Result<Backup, BackupError> {
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept)?;
         let (manifest, from) = backups.keep(Index(self.counts().applied)).await?;
@@ -224,7 +227,7 @@ impl<A: Runnable> RunningNode<A> {
             let mut target = Target::create(&file)?;
             let from = from.lock().unwrap_or_else(PoisonError::into_inner);
             loop {
-                let bytes = from.read(target.written(), PIECE_MAX as usize)?;
+                let bytes = from.read(target.written(), CHUNK_BYTES_MAX as usize)?;
                 if bytes.is_empty() {
                     return target.finish();
                 }
@@ -244,7 +247,7 @@ mod tests {
     use consensus_core::{ClientId, NodeId, Sequence, kv::store::KeyValue, service::Answer};
     use raft::Raft;
 
-    /// Nothing was applied since the backup before, whose snapshot would do.
+    /// Nothing was applied since the previous backup, so its snapshot would normally be reused.
     #[tokio::test]
     async fn a_snapshot_that_the_disk_has_damaged_since_is_not_backed_up() {
         let dir = format!("net-quic-rotten-{}", std::process::id());
@@ -255,8 +258,8 @@ mod tests {
         node.wait_until_ready().await.unwrap();
         let file = dir.join("the.backup");
         let first = node.backup(&file).await.unwrap();
-        let folder = cluster.data(NodeId(1)).join(crate::node::SNAPSHOTS);
-        for kept in std::fs::read_dir(folder).unwrap() {
+        let directory = cluster.data(NodeId(1)).join(crate::node::SNAPSHOTS);
+        for kept in std::fs::read_dir(directory).unwrap() {
             let kept = kept.unwrap().path();
             let mut bytes = std::fs::read(&kept).unwrap();
             *bytes.last_mut().unwrap() ^= 1;
@@ -268,7 +271,7 @@ mod tests {
         std::fs::remove_dir_all(dir).unwrap();
     }
 
-    /// A copy over a slow link takes longer than one beside the node.
+    /// A backup over a slow link finishes later than a local one.
     #[tokio::test]
     async fn a_state_stays_until_the_last_of_its_backups_has_read_it() {
         let dir = format!("net-quic-twice-{}", std::process::id());
@@ -283,7 +286,7 @@ mod tests {
         let (fast, _) = backups.keep(applied()).await.unwrap();
         assert_eq!(slow.id, fast.id);
         let all = u32::try_from(fast.size).unwrap();
-        // The first answer is lost.
+        // The first response is lost.
         for _ in 0..2 {
             backups.read(fast.id, 0, all).await.unwrap();
         }
@@ -305,7 +308,8 @@ mod tests {
         std::fs::remove_dir_all(dir).unwrap();
     }
 
-    /// A node that has a newer state is sound, and must not be given up for an interrupted backup.
+    /// A node with a newer snapshot is healthy, so the error must not tell the operator to repair
+    /// it.
     #[tokio::test]
     async fn a_state_that_is_gone_asks_for_another_backup() {
         let dir = format!("net-quic-outdated-{}", std::process::id());

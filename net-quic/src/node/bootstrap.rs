@@ -25,7 +25,7 @@
 
 use super::{
     StartError,
-    folder::{Folder, replace_file},
+    directory::{DataDirectory, replace_file},
 };
 use crate::{
     Endpoint,
@@ -51,8 +51,8 @@ const FILE: &str = "bootstrap";
 const FILE_NEW: &str = "bootstrap.new";
 const FILE_MAX: u64 = 16 << 20;
 
-/// The pause between two rounds of questions doubles from the first value to the second. A new
-/// connection starts a round immediately.
+/// The pause between rounds of queries doubles from the first value to the second. A new connection
+/// starts a round immediately.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together meet well within this time, and log nothing.
@@ -100,32 +100,35 @@ impl Record {
         })
     }
 
-    fn read(folder: &Folder) -> Result<Option<Self>, StartError> {
-        let bytes = match folder.files.read(&folder.dir.join(FILE), FILE_MAX) {
+    fn read(directory: &DataDirectory) -> Result<Option<Self>, StartError> {
+        let bytes = match directory.files.read(&directory.dir.join(FILE), FILE_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(failed("read", folder))?,
+            read => read.map_err(failed("read", directory))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
         let damaged = "it is damaged. Replace its content with the three lines `named`, `confirmed` \
                        and `groups`; the node then waits once for all other initial members";
-        let damaged = || failed("read", folder)(io::Error::new(ErrorKind::InvalidData, damaged));
+        let damaged = || failed("read", directory)(io::Error::new(ErrorKind::InvalidData, damaged));
         record.map(Some).ok_or_else(damaged)
     }
 
-    fn write(&self, folder: &Folder) -> Result<(), StartError> {
+    fn write(&self, directory: &DataDirectory) -> Result<(), StartError> {
         let text = self.text();
         let written = replace_file(
-            &*folder.files,
-            &folder.dir,
+            &*directory.files,
+            &directory.dir,
             (FILE, FILE_NEW),
             text.as_bytes(),
         );
-        written.map_err(failed("write", folder))
+        written.map_err(failed("write", directory))
     }
 }
 
-fn failed(operation: &'static str, folder: &Folder) -> impl FnOnce(io::Error) -> StartError {
-    let file = folder.dir.join(FILE);
+fn failed(
+    operation: &'static str,
+    directory: &DataDirectory,
+) -> impl FnOnce(io::Error) -> StartError {
+    let file = directory.dir.join(FILE);
     move |source| {
         StartError::Log(OpenError::Io {
             operation,
@@ -137,24 +140,24 @@ fn failed(operation: &'static str, folder: &Folder) -> impl FnOnce(io::Error) ->
 
 /// Records that the operator has named the disks of these nodes, if the directory awaits bootstrap.
 pub(super) fn note_named(
-    folder: &Folder,
+    directory: &DataDirectory,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Result<(), StartError> {
-    let Some(before) = Record::read(folder)? else {
+    let Some(before) = Record::read(directory)? else {
         return Ok(());
     };
     let mut record = before.clone();
     record.named.extend(nodes);
     match record == before {
         true => Ok(()),
-        false => record.write(folder),
+        false => record.write(directory),
     }
 }
 
 /// The confirmations of one data directory, which the replicas of a host share.
 pub(super) struct Confirmations {
-    folder: Folder,
-    /// What is durable.
+    directory: DataDirectory,
+    /// The durable content of the file.
     stored: Mutex<Record>,
     /// Nodes that have confirmed the first disk since the start. The lock also lets only one replica
     /// at a time ask or write, so that one reply and one write serve a thousand groups.
@@ -168,12 +171,12 @@ impl Confirmations {
     ///
     /// Returns None if no replica has to wait. Blocks on the disk.
     pub(super) fn open(
-        folder: &Folder,
+        directory: &DataDirectory,
         is_blank: bool,
         named: BTreeSet<NodeId>,
         others: Option<&BTreeSet<NodeId>>,
     ) -> Result<Option<Arc<Self>>, StartError> {
-        let record = match Record::read(folder)? {
+        let record = match Record::read(directory)? {
             Some(record) => record,
             None if !is_blank || others.is_some_and(|others| others.is_subset(&named)) => {
                 return Ok(None);
@@ -183,12 +186,12 @@ impl Confirmations {
                     named,
                     ..Record::default()
                 };
-                record.write(folder)?;
+                record.write(directory)?;
                 record
             }
         };
         Ok(Some(Arc::new(Self {
-            folder: folder.clone(),
+            directory: directory.clone(),
             received: record.confirmed.clone().into(),
             stored: Mutex::new(record),
         })))
@@ -216,10 +219,10 @@ impl Confirmations {
             hold: bootstrap.hold(group, awaited),
             bootstrap,
             query: endpoint.disk_query(),
-            writing: endpoint.keeping_disks(),
+            writing: endpoint.directory_writers(),
             needs_group_entry: false,
         };
-        let connections = endpoint.disks_met();
+        let connections = endpoint.peer_disks();
         endpoint.spawn(waiter.run(connections));
     }
 }
@@ -230,7 +233,7 @@ struct Waiter {
     bootstrap: Arc<Bootstrap>,
     hold: Arc<Hold>,
     query: DiskQuery,
-    /// The endpoint's end waits for those who hold a permit.
+    /// Endpoint shutdown waits for holders of a permit.
     writing: Arc<Semaphore>,
     /// A node has confirmed the disk for this group only.
     needs_group_entry: bool,
@@ -301,9 +304,9 @@ impl Waiter {
         }
         let (confirmations, writing) = (Arc::clone(&self.confirmations), Arc::clone(&self.writing));
         blocking(move || {
-            // After the endpoint's end another node may own the directory.
+            // After the endpoint has shut down, another node may own the directory.
             let _permit = writing.try_acquire().map_err(io::Error::other)?;
-            record.write(&confirmations.folder)?;
+            record.write(&confirmations.directory)?;
             *confirmations.stored() = record;
             Ok(())
         })

@@ -1,4 +1,4 @@
-//! The clients' side of a replica: their calls, operators' commands and backups.
+//! A replica's gateway for client requests, management commands and backups.
 
 #[cfg(feature = "monitor")]
 use super::monitor;
@@ -13,8 +13,8 @@ use consensus_core::{
 };
 use std::sync::Arc;
 
-/// Every snapshot's manifest repeats the contexts of all members, and has to fit into one message. The longest
-/// host name with its port takes 259 bytes.
+/// Each snapshot manifest repeats the contexts of all members, and has to fit into one message. The
+/// longest host name with its port takes 259 bytes.
 const CONTEXT_BYTES_MAX: usize = 300;
 
 fn is_context_too_long(change: &MemberChange) -> bool {
@@ -25,7 +25,8 @@ fn is_context_too_long(change: &MemberChange) -> bool {
     }
 }
 
-/// Released tools announce where a node listens, `0.0.0.0` included: that is accepted, and ignored.
+/// Released tools announce a node's listen address, even `0.0.0.0`. Such an address is accepted but
+/// not used.
 fn warn_of_address(change: &MemberChange) {
     let (node, context) = match change {
         MemberChange::AddLearner(member) => (member.node, &member.context),
@@ -36,37 +37,41 @@ fn warn_of_address(change: &MemberChange) {
     if let Err(why) = text.parse::<HostAddress>()
         && !text.is_empty()
     {
-        tracing::warn!(%node, "the group is told of no address for this node: {why}");
+        tracing::warn!(%node, "the membership change has no usable address for this node: {why}");
     }
 }
 
-/// Clients' calls from the network to the service.
+/// Forwards client requests from the network to the service.
 pub(super) struct Calls {
     pub(super) group: GroupId,
     pub(super) handle: Handle,
     pub(super) watch: runtime::Watch,
     pub(super) node: NodeId,
     pub(super) participation: Participation,
-    /// Reports a node to this replica as lost.
+    /// Reports a peer as unreachable to this replica.
     pub(super) lose: Box<dyn Fn(NodeId) + Send + Sync>,
     pub(super) backups: Option<Arc<Backups>>,
     #[cfg(feature = "monitor")]
-    pub(super) durations: monitor::Durations,
+    pub(super) durations: monitor::RequestDurations,
 }
 
-// Not generic over the protocol: compiled here, and in no program.
+// Not generic over the protocol, so it is compiled once, in this crate.
 impl Calls {
-    /// Serves clients from now on.
-    pub(super) fn serve(self, endpoint: &Endpoint, inspected: &Arc<inspect::Inspected>) {
-        let inspected = Arc::clone(inspected);
-        endpoint.serve(self, move || inspected.text());
+    /// Starts serving clients.
+    pub(super) fn serve(self, endpoint: &Endpoint, status_source: &Arc<inspect::StatusSource>) {
+        let status_source = Arc::clone(status_source);
+        endpoint.serve(self, move || status_source.text());
     }
 
-    /// Serves clients of this group of a host from now on.
-    pub(super) fn serve_group(self, endpoint: &Endpoint, inspected: &Arc<inspect::Inspected>) {
+    /// Starts serving the clients of this group on a host.
+    pub(super) fn serve_group(
+        self,
+        endpoint: &Endpoint,
+        status_source: &Arc<inspect::StatusSource>,
+    ) {
         let (group, watch) = (self.group, self.watch.clone());
-        let inspected = Arc::clone(inspected);
-        endpoint.serve_group(group, self, move || inspected.text(), watch);
+        let status_source = Arc::clone(status_source);
+        endpoint.serve_group(group, self, move || status_source.text(), watch);
     }
 }
 
@@ -76,14 +81,14 @@ impl Gateway for Calls {
         if self.participation.is_cut_off() && Box::pin(self.participation.stays_cut_off()).await {
             return Answer::Refused(Refusal::NotLeader(None));
         }
-        let traced = trace::Traced::begin(self.group, client, sequence, body.len());
+        let traced = trace::RequestTrace::begin(self.group, client, sequence, body.len());
         #[cfg(feature = "monitor")]
         let began = self.durations.begin();
         let answer = self.handle.call(client, sequence, body).await;
         if matches!(answer, Answer::Refused(Refusal::NotLeader(Some(_)))) {
             self.leader_missed();
         }
-        // What another node has to do says nothing about this one.
+        // Redirects and rejections would distort this node's latency histogram.
         #[cfg(feature = "monitor")]
         if matches!(answer, Answer::Done(_)) {
             self.durations.end(began);
@@ -94,8 +99,9 @@ impl Gateway for Calls {
         answer
     }
 
-    /// A follower at rest would notice the leader's death only after a second without signs of life. Once it is awake it waits for an
-    /// election timeout, and a leader that lives answers before.
+    /// Wakes a quiescent follower, which would otherwise notice a dead leader only after a second
+    /// without liveness probes. Once awake it waits for an election timeout, and a live leader
+    /// responds before that.
     fn leader_missed(&self) {
         if !self.watch.is_resting() {
             return;

@@ -257,7 +257,7 @@ impl<A: Runnable> RunningNode<A> {
     ///
     /// Zero turns this off, which is the default. It has no effect without a replicated log.
     pub fn compare_checksums_every(&self, interval: Duration) {
-        if let Some(checksums) = &self.inspected.checksums {
+        if let Some(checksums) = &self.status_source.checksums {
             checksums.state().interval = Some(interval).filter(|interval| !interval.is_zero());
             checksums.changed.notify_one();
         }

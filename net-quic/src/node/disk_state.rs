@@ -13,7 +13,7 @@
 
 use super::{
     GROUP, StartError,
-    folder::{Folder, replace_file},
+    directory::{DataDirectory, replace_file},
 };
 use consensus_core::{
     DiskId, GroupId, Index, NodeId, StateMachine,
@@ -47,9 +47,9 @@ pub(crate) fn mark_unstarted(files: &dyn FileSystem, dir: &Path) -> io::Result<(
 pub(super) fn bind(
     machine: &mut impl StateMachine,
     log: OpenedLog,
-    directory: Option<&Folder>,
+    directory: Option<&DataDirectory>,
 ) -> Result<(), StartError> {
-    let Some(Folder { files, dir }) = directory else {
+    let Some(DataDirectory { files, dir }) = directory else {
         return Ok(());
     };
     let marker = dir.join(UNSTARTED);

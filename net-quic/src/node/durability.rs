@@ -1,6 +1,6 @@
-//! Durability: what of a node survives a crash.
+//! Opens a node's storage, either a write-ahead log or memory.
 
-use super::{StartError, draw};
+use super::{StartError, random_u64};
 use consensus_core::platform;
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
@@ -16,15 +16,16 @@ use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::SystemTime}
 /// What survives a crash of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// Everything acknowledged: a write-ahead log, synced before anything that rests on it leaves.
+    /// Everything acknowledged survives. The write-ahead log is synced before any message or
+    /// response that depends on it is sent.
     Fsync {
-        /// Its folder, formatted by [`init`](super::init).
+        /// The data directory, formatted by [`init`](super::init).
         dir: PathBuf,
-        /// How it behaves.
+        /// Options of the log.
         options: wal::Options,
     },
-    /// Nothing. A node that comes back has forgotten its promises and may break agreement: for
-    /// measurements, and where no node ever comes back under its old number.
+    /// Nothing survives. A restarted node has forgotten its promises and may violate agreement. Use
+    /// it only for benchmarks, or if no node ever restarts under its old ID.
     Memory,
 }
 
@@ -38,8 +39,8 @@ impl Durability {
         }
     }
 
-    /// As many bytes of commands between two snapshots as are `wanted`, or fewer where the whole file system
-    /// under the folder is small: the log grows by so much before any of its room is given back.
+    /// The number of command bytes between snapshots: `wanted`, capped at 1/32 of the file system's
+    /// capacity. The log grows by this much before any space is reclaimed.
     #[must_use]
     pub fn snapshot_bytes(&self, wanted: usize) -> usize {
         let Self::Fsync { dir, .. } = self else {
@@ -51,14 +52,14 @@ impl Durability {
     }
 }
 
-/// A disk and what was on it.
+/// An open disk and its recovered records.
 pub(super) struct Opened {
     pub(super) disk: SharedDisk,
     pub(super) boot: Boot,
     pub(super) disk_id: DiskId,
     /// The records of each group that were not released.
     pub(super) records: BTreeMap<GroupId, GroupRecords>,
-    /// The newest record of each group.
+    /// The last LSN of each group.
     pub(super) lasts: BTreeMap<GroupId, Lsn>,
     pub(super) report: wal::Report,
 }
@@ -70,7 +71,7 @@ impl Opened {
     }
 }
 
-/// The folder of snapshots in that of the log.
+/// The subdirectory of the data directory that holds snapshots.
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 
 pub(super) async fn open(
@@ -79,23 +80,22 @@ pub(super) async fn open(
 ) -> Result<Opened, StartError> {
     let reports = SharedReports::default();
     let Durability::Fsync { dir, options } = durability else {
-        // Later than that of every earlier start, as far as the wall clock goes: there is nothing
-        // else to distinguish two of them.
+        // Without a disk, only the wall clock can order this start after earlier ones.
         let since = platform::wall_clock()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
         return Ok(Opened {
             disk: SharedDisk::new(MemoryDisk::new(reports.completion()), reports),
             boot: Boot(since.as_secs() as u32),
-            disk_id: DiskId(u128::from(draw()?) << 64 | u128::from(draw()?)),
+            disk_id: DiskId(u128::from(random_u64()?) << 64 | u128::from(random_u64()?)),
             records: BTreeMap::new(),
             lasts: BTreeMap::new(),
             report: wal::Report::default(),
         });
     };
-    // Reads the whole log: not on a thread that other tasks need.
+    // Opening reads the whole log, so keep it off the runtime's worker threads.
     let completion = reports.completion();
-    let (opened, records) = waiting(move || {
+    let (opened, records) = run_blocking(move || {
         let bytes_max = Eviction::BYTES_DEFAULT;
         let opened = Wal::open_within(files, &dir, identity, options, completion, bytes_max)?;
         Ok(opened)
@@ -112,11 +112,11 @@ pub(super) async fn open(
     })
 }
 
-/// Runs work of a start that waits for the disk.
-pub(super) async fn waiting<T: Send + 'static>(
+/// Runs disk I/O of a start on the blocking pool.
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
 ) -> Result<T, StartError> {
-    // Tokio need not be compiled for each kind of work.
+    // Box the closure, so that tokio's task code is not instantiated for each caller.
     let work: Box<dyn FnOnce() -> Result<T, StartError> + Send> = Box::new(work);
     let done = platform::spawn_blocking(work).await;
     done.map_err(io::Error::other)?

@@ -1,4 +1,4 @@
-//! Why a node does not start, with what to do about each error.
+//! Errors of starting a node. Each message names a remedy.
 
 use crate::NetError;
 use consensus_core::{
@@ -8,103 +8,110 @@ use consensus_core::{
 };
 use std::{io, path::PathBuf};
 
-/// Why a node did not start. Nothing has been sent.
+/// Why a node did not start. It has sent no messages.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The node is not among the members and does not join a replicated log either, has no address, or
-    /// the members are too many.
+    /// The node is neither an initial member nor joining a replicated log, or it has no address, or
+    /// the member list is invalid.
     #[error(
-        "node {node} cannot be one of these members: name the founders of the group, the same at every start, and no node \
-         that came later, which joins instead (`ClusterDir::join`, `Settings::joins`; on a host \
-         `ReplicaSettings::joining`, and `HostSettings::listen` for its address)"
+        "node {node} cannot be one of these members: list the group's initial members, the same \
+         at every start. A node that is added later joins instead (`ClusterDir::join`, \
+         `Settings::joins`; on a host `ReplicaSettings::joining`, with `HostSettings::listen` for \
+         its address)"
     )]
     Members {
-        /// Which node.
+        /// The node's ID.
         node: NodeId,
-        /// What is wrong with them.
+        /// The problem with the member list, if any.
         source: Option<QuorumError>,
     },
-    /// Another protocol writes to the data folder. Nothing was changed.
+    /// The data directory belongs to another protocol. Nothing was changed.
     #[error(
-        "{} belongs to a node of {found}, and this is {started}: start {found}, or choose another data folder",
+        "{} belongs to a node of {found}, and this is {started}: start {found}, or choose another \
+         data directory",
         dir.display()
     )]
     OtherProtocol {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The protocol that wrote the directory.
         found: String,
-        /// What was started.
+        /// The protocol that was started.
         started: String,
     },
-    /// The data folder belongs to a group with other founders. With those that this start names, the node
-    /// would decide without the founders to which it has made promises. Nothing was changed.
+    /// The data directory belongs to a group with other initial members. With the given ones, the
+    /// node could form a quorum without the nodes to which it has made promises. Nothing was
+    /// changed.
     #[error(
-        "{} belongs to a group that was founded by nodes {founders}, and this start names {started}: name the \
-         founders at every start, and no node that was added later; members come and go by a command to the group",
+        "{} belongs to a group that was founded by nodes {founders}, and this start names \
+         {started}: list exactly the initial members at every start, and add or remove nodes with \
+         a membership change",
         dir.display()
     )]
     OtherFounders {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Its founders.
+        /// The recorded initial members.
         founders: String,
-        /// The founders that this start names.
+        /// The initial members given to this start.
         started: String,
     },
-    /// The node has founded the group with another disk, whose promises this one has forgotten. Nothing was
-    /// sent.
+    /// The node bootstrapped the group with another disk, whose promises this disk does not have.
+    /// Nothing was sent.
     #[error(
-        "node {node} founded its group with disk {founding}, and {} is disk {disk}: put the old folder back, or \
-         have the group take the node in again",
+        "node {node} founded its group with disk {founding}, and {} is disk {disk}: restore the \
+         old data directory, or have the group readmit the node",
         dir.display()
     )]
     OtherDisk {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
         /// The node.
         node: NodeId,
-        /// The disk that it had.
+        /// The disk ID at bootstrap.
         founding: DiskId,
-        /// The one that it was started with.
+        /// The current disk ID.
         disk: DiskId,
     },
-    /// The host has a replica of this group that runs, or that is being started or removed.
+    /// The host's replica of this group is running, or is being started or removed.
     #[error(
-        "group {} has a replica on this node that runs, or that is being started or removed: shut that one down first, or \
-         wait until it is removed",
+        "group {} has a replica on this node that is running, starting or being removed: shut it \
+         down first, or wait until it is removed",
         group.0
     )]
     Running {
         /// The group.
         group: GroupId,
     },
-    /// The host [shuts down](super::Host::shutdown), or has done so. Nothing was changed.
+    /// The host is [shutting down](super::Host::shutdown) or has shut down. Nothing was changed.
     #[error(
-        "this node's host is shutting down and starts no replica of group {} any more: start the host again first",
+        "cannot start a replica of group {} because the host is shutting down: restart the host \
+         first",
         group.0
     )]
     ShuttingDown {
         /// The group.
         group: GroupId,
     },
-    /// This node had a replica of the group and has removed it: another one has forgotten what that one promised, so
-    /// it may not begin as a founder. Nothing was changed.
+    /// This node has removed its replica of the group. A new replica does not have the old one's
+    /// promises, so it may not start as an initial member. Nothing was changed.
     #[error(
-        "this node has removed its replica of group {}: start one that joins, and have the group add it with the disk \
-         id that it shows. If all nodes have removed the group, found it under a number that was never used",
+        "this node has removed its replica of group {}: start a joining replica, and have the \
+         group add it under its disk ID. If all nodes have removed the group, create it with a \
+         new group ID",
         group.0
     )]
     Removed {
         /// The group.
         group: GroupId,
     },
-    /// The log has records of this group, and the file is gone that says whether its replica was removed from this node. One
-    /// that was removed must not vote again. Nothing was changed.
+    /// The log has records of this group, but the file that records whether its replica was removed
+    /// is missing. A removed replica must not vote again. Nothing was changed.
     #[error(
-        "{} is missing: it says whether this node has removed its replica of group {}, which must not vote again then. Put it \
-         back; or remove the replica with `Host::remove`, start one that joins, and have the group add it",
+        "{} is missing: it records whether this node has removed its replica of group {}, which \
+         must then never vote again. Restore the file; or remove the replica with `Host::remove`, \
+         start a joining one, and have the group add it",
         file.display(),
         group.0
     )]
@@ -114,8 +121,8 @@ pub enum StartError {
         /// The file.
         file: PathBuf,
     },
-    /// The data folder is that of a host with several groups, which a node with one group would not serve. Nothing was
-    /// changed.
+    /// The data directory belongs to a host with several groups, which a single-group node would
+    /// not serve. Nothing was changed.
     #[error(
         "{} has data of {} more groups, the first of which is {}: start the node as a host, with all its groups",
         dir.display(),
@@ -123,23 +130,24 @@ pub enum StartError {
         groups.first().map_or(0, |group| group.0)
     )]
     MoreGroups {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
         /// The groups besides group 0.
         groups: Vec<GroupId>,
     },
-    /// The first group of a host, whose messages name no replica, cannot be removed and taken in again, and a group of
-    /// this number cannot be had.
-    #[error("group {} cannot be removed from a node: remove the node's data folder instead", group.0)]
+    /// Group 0 cannot be removed from a host and added again, because its messages name no replica.
+    /// Also returned for the reserved group ID 2³² - 1.
+    #[error("group {} cannot be removed from a node: remove the node's data directory instead", group.0)]
     Permanent {
         /// The group.
         group: GroupId,
     },
-    /// The disk is full, and the last records of this group are not on it. A replica that takes the place of the removed
-    /// one could lose its own in a crash. The group has stopped; nothing was removed.
+    /// The disk is full, and the group's last records have not been written. A successor of the
+    /// removed replica could lose its own records in a crash. The group has stopped, but nothing
+    /// was removed.
     #[error(
-        "the disk is full and lacks the last records of group {}: make room, start the node again, and remove the group \
-         then",
+        "the disk is full and lacks the last records of group {}: free space, restart the node, \
+         and then remove the group",
         group.0
     )]
     Unwritten {
@@ -165,16 +173,16 @@ pub enum StartError {
     /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// The folder of snapshots cannot be used.
+    /// The snapshot directory cannot be used.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
-    /// The socket or the certificate is of no use.
+    /// The socket cannot be bound, or the certificate is unusable.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The protocol cannot be rebuilt.
+    /// The protocol cannot be recovered from its records.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The operating system gave no randomness, or ended a thread.
+    /// The operating system provided no random numbers, or a blocking task failed.
     #[error("the operating system failed: {0}")]
     System(#[from] io::Error),
 }

@@ -1,10 +1,14 @@
-//! Checks that a data folder is started as what it belongs to: its protocol, its founders, and the disks that
-//! they had.
+//! Checks a start against the `founding` file of its data directory, which records the protocol,
+//! the initial members and the disk IDs with which they bootstrapped the group.
+//!
+//! A node that restarts with other initial members could form a quorum without the nodes to which
+//! it has made promises. A blank disk under an old node ID could vote as if it had promised
+//! nothing.
 
 use super::{
     GROUP, StartError, bootstrap,
-    folder::{Folder, is_given_up},
-    host::{DiskOf, DisksMet},
+    directory::{DataDirectory, is_tombstone},
+    host::{DiskLookup, PeerDisks},
 };
 use crate::Endpoint;
 use consensus_core::platform;
@@ -28,68 +32,76 @@ use tokio::time::timeout;
 /// How often a failed write of the peers' disk IDs is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a start says about the group.
+/// The protocol and initial members that the caller passed to this start.
 #[derive(Clone, Debug)]
-pub(super) struct Said {
+pub(super) struct ExpectedBootstrap {
     pub(super) protocol: &'static str,
     pub(super) founders: Members,
 }
 
-/// What a folder says, and where.
-pub(super) struct Kept {
+/// The `founding` file of one directory, as it is on disk.
+pub(super) struct BootstrapFile {
     files: Arc<dyn FileSystem>,
     dir: PathBuf,
     founding: Founding,
-    /// Holds only if the node has written anything.
+    /// A mismatch between the file and this start. It is fatal only if the node has written
+    /// records.
     contradiction: Option<StartError>,
-    /// Of a host, which has groups with several founders: it keeps the disks of all nodes that it meets.
+    /// A host's groups have different initial members, so it records the disks of all its peers.
     is_host: bool,
     /// The last attempt to save newly learned disk IDs failed.
     has_failed_write: bool,
-    /// Takes in the disks that are met, too, and which nodes are connected.
-    met: Option<(Arc<DisksMet>, DiskOf)>,
+    /// On a host: the registry to notify of new disks, and a lookup of the connected peers' disks.
+    met: Option<(Arc<PeerDisks>, DiskLookup)>,
 }
 
-/// What is known of a node once its log is open.
-pub(super) struct Found<'a> {
+/// The state of a replica's disk after its log has been opened.
+pub(super) struct DiskState<'a> {
     pub(super) node: NodeId,
     pub(super) disk: DiskId,
     pub(super) boot: Boot,
-    /// The newest record that it has ever written.
+    /// The LSN of the last record that the replica has ever written.
     pub(super) durable: Lsn,
     pub(super) records: &'a GroupRecords,
-    /// The group has added the node later.
+    /// The node was added after bootstrap.
     pub(super) joined: bool,
-    /// The disks of other founders that a group's folder names from its first start on.
+    /// Disks of the other initial members, which a hosted group records at its first start.
     pub(super) others: BTreeMap<NodeId, DiskId>,
 }
 
-/// [`founders`] of the protocol that is started.
-pub(super) type FoundersOf<'a> = &'a dyn Fn(&Said, &Found<'_>) -> Option<Founders>;
+/// [`founders`], instantiated for the protocol that is being started.
+pub(super) type InitialMembersOf<'a> =
+    &'a dyn Fn(&ExpectedBootstrap, &DiskState<'_>) -> Option<Founders>;
 
-impl Kept {
-    /// Compares what a start says with what the folder says, before anything is changed. `is_written`: the log has records of
-    /// the group.
+impl BootstrapFile {
+    /// Reads the file and compares it with this start. Writes nothing. `is_written` is true if the
+    /// log has records of the group.
     ///
     /// # Errors
-    /// When they contradict each other, or what the folder says cannot be read.
+    /// If the file cannot be read, or contradicts the start of a node that has already met a peer.
     pub(super) fn check(
-        folder: &Folder,
+        directory: &DataDirectory,
         (group, is_written): (GroupId, bool),
-        said: &Said,
+        expected: &ExpectedBootstrap,
     ) -> Result<Self, StartError> {
-        let founding = folder.founding(group, is_written)?;
-        let contradiction = contradiction(&folder.dir, &founding, said.protocol, &said.founders);
-        // A node that has met no other may have been started with a mistake in its list, and promised nothing:
-        // that is known once its log is open.
-        // Any other group's folder names disks of nodes from its first start on.
+        let founding = directory.founding(group, is_written)?;
+        let contradiction = contradiction(
+            &directory.dir,
+            &founding,
+            expected.protocol,
+            &expected.founders,
+        );
+        // A node that has met no peer and written no record has promised nothing, so a mistake in
+        // its member list may still be corrected. `validate_start` decides that once the log is
+        // open. Only in group 0 does a second disk prove contact: other groups record their peers'
+        // disks at the first start.
         let known = founding.disks.values().filter(|disk| !is_unknown(disk));
-        let has_met_others = group == GROUP && known.count() > 1;
+        let has_met_peers = group == GROUP && known.count() > 1;
         match contradiction {
-            Some(error) if has_met_others => Err(error),
+            Some(error) if has_met_peers => Err(error),
             contradiction => Ok(Self {
-                files: Arc::clone(&folder.files),
-                dir: folder.dir.clone(),
+                files: Arc::clone(&directory.files),
+                dir: directory.dir.clone(),
                 founding,
                 contradiction,
                 is_host: false,
@@ -99,10 +111,10 @@ impl Kept {
         }
     }
 
-    /// What the folder of a host says about other nodes' disks.
+    /// Reads the file in which a host records its peers' disks.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// If the file cannot be read.
     pub(super) fn of_host(files: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, StartError> {
         let founding = Founding::read(&*files, dir)?.unwrap_or_default();
         Ok(Self {
@@ -116,20 +128,20 @@ impl Kept {
         })
     }
 
-    /// What a host's folder says about group 0, if that was ever started.
-    pub(super) fn of_first(&self) -> Option<Founding> {
+    /// The file's content, if group 0 has ever been started in this directory.
+    pub(super) fn of_group_zero(&self) -> Option<Founding> {
         Some(self.founding.clone()).filter(|founding| founding.protocol.is_some())
     }
 
-    /// The disks that the folder names.
+    /// The recorded disk IDs, including placeholders for unknown ones.
     pub(super) const fn disks(&self) -> &BTreeMap<NodeId, DiskId> {
         &self.founding.disks
     }
 
-    /// Tells `endpoint` the disks of other nodes.
-    pub(super) fn name_to(&self, endpoint: &Endpoint) {
+    /// Passes the recorded disk IDs to `endpoint`, for admission and for confirming bootstrap.
+    pub(super) fn announce_disks_to(&self, endpoint: &Endpoint) {
         let known = self.known();
-        endpoint.founded_with(&known);
+        endpoint.set_bootstrap_disks(&known);
         endpoint.bootstrap().record(&known);
     }
 
@@ -139,54 +151,56 @@ impl Kept {
         known
     }
 
-    /// What contradicts the start if the node has written anything.
+    /// The mismatch with this start, which is fatal if the node has written records.
     pub(super) fn contradiction(self) -> Option<StartError> {
         self.contradiction
     }
 
-    /// Records up to this one are of replicas that were removed from this node.
+    /// Records up to this LSN belong to replicas that were removed from this node.
     pub(super) const fn removed(&self) -> Lsn {
         self.founding.removed
     }
 
-    /// Whether the last replica was removed from this node, and none was started since.
-    pub(super) fn is_given_up(&self) -> bool {
-        is_given_up(&self.founding)
+    /// Whether the last replica was removed from this node, and none has been started since.
+    pub(super) fn is_tombstone(&self) -> bool {
+        is_tombstone(&self.founding)
     }
 
-    /// Writes down what the folder did not say yet.
+    /// Validates the start and writes the fields that the file still lacks.
     ///
     /// # Errors
-    /// When the node founded the group with another disk, or the system refuses.
+    /// As [`validate_start`](Self::validate_start), or if the write fails.
     pub(super) fn complete(
         &mut self,
-        said: &Said,
-        founders: FoundersOf<'_>,
-        found: &Found<'_>,
+        expected: &ExpectedBootstrap,
+        founders: InitialMembersOf<'_>,
+        found: &DiskState<'_>,
     ) -> Result<(), StartError> {
-        let judged = self.judge(said, founders, found)?;
-        judged.map_or(Ok(()), |founding| self.write(founding))
+        let updated = self.validate_start(expected, founders, found)?;
+        updated.map_or(Ok(()), |founding| self.write(founding))
     }
 
-    /// What is to be written, if anything.
+    /// Validates the start against the open log, and returns the content that the file should have.
+    /// Returns `None` if the protocol cannot recover the records.
     ///
     /// # Errors
-    /// When the node founded the group with another disk.
-    pub(super) fn judge(
+    /// If the start contradicts the file of a node that has written records, or if the node
+    /// bootstrapped the group with another disk and is not rejoining.
+    pub(super) fn validate_start(
         &mut self,
-        said: &Said,
-        founders: FoundersOf<'_>,
-        found: &Found<'_>,
+        expected: &ExpectedBootstrap,
+        founders: InitialMembersOf<'_>,
+        found: &DiskState<'_>,
     ) -> Result<Option<Founding>, StartError> {
         let mut founding = self.founding.clone();
-        let is_founded = founding.protocol.is_some() && self.contradiction.is_none();
+        let is_bootstrapped = founding.protocol.is_some() && self.contradiction.is_none();
         if let Some(error) = self.contradiction.take() {
             if found.durable > Lsn::ZERO {
                 return Err(error);
             }
             founding.founders = Founders::Unknown;
         }
-        if !is_founded {
+        if !is_bootstrapped {
             founding.disks.extend(&found.others);
         }
         let named = founding.disks.insert(found.node, found.disk);
@@ -199,28 +213,28 @@ impl Kept {
             });
         }
         if founding.founders == Founders::Unknown {
-            // Whatever is wrong with the records, the start reports it right after this.
-            let Some(founders) = founders(said, found) else {
+            // Recovery will report the problem with the records immediately after this.
+            let Some(founders) = founders(expected, found) else {
                 return Ok(None);
             };
             if !found.records.is_empty() {
                 let founders = match &founders {
-                    Founders::InLog => "as its log says who belongs".to_owned(),
-                    _ => format!("as founded by nodes {}", list(said.founders.iter())),
+                    Founders::InLog => "with the membership in its log".to_owned(),
+                    _ => format!("with initial members {}", list(expected.founders.iter())),
                 };
                 tracing::warn!(
-                    "{} was written by an earlier release, which did not keep who founded the group: it is kept \
-                     {founders}, from now on",
+                    "{} was written by an earlier release, which did not record the initial \
+                     members: continuing {founders}",
                     self.dir.display()
                 );
             }
             founding.founders = founders;
         }
-        founding.protocol = Some(said.protocol.to_owned());
+        founding.protocol = Some(expected.protocol.to_owned());
         Ok(Some(founding))
     }
 
-    /// Waits for the disk.
+    /// Writes the file if its content has changed. Blocks on the disk.
     pub(super) fn write(&mut self, founding: Founding) -> Result<(), StartError> {
         if founding != self.founding {
             let written = founding.write(&*self.files, &self.dir);
@@ -230,12 +244,16 @@ impl Kept {
         Ok(())
     }
 
-    /// Makes `endpoint` accept for each founder only the disk that it had, and saves the disks that it
-    /// learns. These count at once, as they do after a restart.
-    pub(super) fn guard(mut self, endpoint: &Endpoint) {
-        self.name_to(endpoint);
-        let (mut met, name) = (endpoint.disks_met(), endpoint.founded_later());
-        let (keeping, bootstrap) = (endpoint.keeping_disks(), Arc::clone(endpoint.bootstrap()));
+    /// Makes `endpoint` accept only the recorded disk of each initial member, and spawns a task
+    /// that records the disks of peers as they connect. A newly recorded disk is enforced
+    /// immediately, not only after a restart.
+    pub(super) fn track_disks(mut self, endpoint: &Endpoint) {
+        self.announce_disks_to(endpoint);
+        let (mut met, name) = (endpoint.peer_disks(), endpoint.weak_set_bootstrap_disks());
+        let (keeping, bootstrap) = (
+            endpoint.directory_writers(),
+            Arc::clone(endpoint.bootstrap()),
+        );
         endpoint.spawn(async move {
             loop {
                 match timeout(RETRY_INTERVAL, met.changed()).await {
@@ -246,9 +264,10 @@ impl Kept {
                 }
                 let keeping = Arc::clone(&keeping);
                 let disks = met.borrow_and_update().clone();
-                // Waits for the disk.
+                // The write blocks on the disk.
                 let kept = platform::spawn_blocking(move || {
-                    // Not after the end, which may have come while all threads were busy.
+                    // The endpoint may have shut down while this closure was queued. Another node
+                    // may own the directory by now.
                     if let Ok(_permit) = keeping.try_acquire() {
                         self.learn(disks);
                     }
@@ -257,7 +276,7 @@ impl Kept {
                 let Ok(kept) = kept.await else { return };
                 self = kept;
                 bootstrap.record(&self.known());
-                // A host's endpoint notes them by itself.
+                // A host's endpoint remembers each peer's first disk by itself.
                 if !self.is_host {
                     name(&self.known());
                 }
@@ -265,10 +284,11 @@ impl Kept {
         });
     }
 
-    /// The same for a host, whose groups ask `met`.
-    pub(super) fn guard_host(mut self, endpoint: &Endpoint, met: Arc<DisksMet>) {
-        self.met = Some((met, endpoint.connected_later()));
-        self.guard(endpoint);
+    /// Like [`track_disks`](Self::track_disks), but also updates `met`, which the groups of a host
+    /// consult.
+    pub(super) fn track_host_disks(mut self, endpoint: &Endpoint, met: Arc<PeerDisks>) {
+        self.met = Some((met, endpoint.weak_connected_disks()));
+        self.track_disks(endpoint);
     }
 
     fn has_unsaved_disks(&self) -> bool {
@@ -283,7 +303,8 @@ impl Kept {
         for (node, disk) in disks {
             let is_founder = match &founding.founders {
                 Founders::Nodes(founders) => founders.contains(&node),
-                // A node that was added later says so in its hello, unless it was readmitted and is blank yet: the log names that.
+                // Nodes that were added later say so in their hello and are not reported here. A
+                // readmitted node that is still blank may be, but the log lists its disk.
                 Founders::InLog => true,
                 Founders::Unknown => self.is_host,
             };
@@ -304,7 +325,7 @@ impl Kept {
     }
 }
 
-/// Whether it stands for that of a founder that was away: see `host::disks`.
+/// Whether `disk` is the placeholder for an initial member that was offline: see `host::disks`.
 fn is_unknown(disk: &DiskId) -> bool {
     *disk == DiskId::default()
 }
@@ -334,18 +355,18 @@ fn contradiction(
     })
 }
 
-/// The founders of the group of a folder that does not name them. None when its records are not this
-/// protocol's.
+/// Determines the initial members for a directory that does not record them yet. Returns `None` if
+/// protocol `A` cannot recover the records.
 pub(super) fn founders<A: Runnable>(
-    said: &Said,
+    expected: &ExpectedBootstrap,
     options: &A::Options,
-    found: &Found<'_>,
+    found: &DiskState<'_>,
 ) -> Option<Founders> {
-    let nodes = Founders::Nodes(said.founders.iter().collect());
+    let nodes = Founders::Nodes(expected.founders.iter().collect());
     if found.records.is_empty() {
         return Some(nodes);
     }
-    let config = A::config(options, &said.founders, found.node).ok()?;
+    let config = A::config(options, &expected.founders, found.node).ok()?;
     let log_memory = consensus_core::log::Eviction::BYTES_DEFAULT;
     let recovered =
         consensus_core::runtime::recover::<A>(config, found.boot, found.records, log_memory);
@@ -353,41 +374,43 @@ pub(super) fn founders<A: Runnable>(
     Some(protocol.membership().map_or(nodes, |_| Founders::InLog))
 }
 
-/// Whether a data folder is that of a node of `protocol` in a group that `founders` have founded, as far as it
-/// says so. Changes nothing.
+/// Checks that a data directory belongs to a node of `protocol` in a group whose initial members
+/// are `founders`, as far as the directory records that. Changes nothing.
 ///
 /// # Errors
-/// What contradicts it, as a start would say.
+/// The error that a start would return for the mismatch.
 pub fn check(dir: &Path, protocol: &str, founders: &Members) -> Result<(), StartError> {
     let founding = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
     contradiction(dir, &founding, protocol, founders).map_or(Ok(()), Err)
 }
 
-/// Writes into a formatted data folder the disks with which nodes founded the group, as
-/// [`init`](super::init) gave them. From its next start on, the node accepts no other disk for them unless the
-/// group's log names it. What was named before for one of them is replaced.
+/// Records the disk IDs of the initial members, as returned by [`init`](super::init), in a
+/// formatted data directory. From its next start on, the node accepts another disk for these
+/// members only if the group's log lists it. Replaces any disk ID that was recorded for them
+/// before.
 ///
-/// A node learns the others' disks when they are connected for the first time, and keeps them. One that has
-/// not met another yet cannot know: that is what naming them is for. [`ClusterDir`](crate::ClusterDir) does it.
+/// Without this call a node records each peer's disk at their first connection, so it cannot
+/// recognize a replaced disk of a peer that it has never met. [`ClusterDir`](crate::ClusterDir)
+/// calls it for you.
 ///
 /// # Errors
-/// When the folder cannot be read or written.
+/// If the directory cannot be read or written.
 pub fn name_disks(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
     let mut founding = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
     let before = founding.clone();
     founding.disks.extend(disks);
-    let folder = Folder {
+    let directory = DataDirectory {
         files: Arc::new(RealFileSystem),
         dir: dir.to_owned(),
     };
     if founding != before {
-        write(&founding, &folder)?;
+        write(&founding, &directory)?;
     }
     let named = disks.iter().filter(|(_, disk)| !is_unknown(disk));
-    bootstrap::note_named(&folder, named.map(|(node, _)| *node))
+    bootstrap::note_named(&directory, named.map(|(node, _)| *node))
 }
 
-/// As [`name_disks`], of all founders of a group.
+/// Writes a new file that lists the nodes in `disks` as the initial members, with their disks.
 pub(crate) fn found(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> std::io::Result<()> {
     let mut founding = Founding::default();
     founding.founders = Founders::Nodes(disks.keys().copied().collect());
@@ -395,15 +418,15 @@ pub(crate) fn found(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> std::io::Re
     founding.write(&RealFileSystem, dir)
 }
 
-/// Writes what belongs to `folder`.
-pub(super) fn write(founding: &Founding, folder: &Folder) -> Result<(), StartError> {
-    let written = founding.write(&*folder.files, &folder.dir);
-    written.map_err(|source| unwritten(&folder.dir, source))
+/// Durably writes the `founding` file of `directory`.
+pub(super) fn write(founding: &Founding, directory: &DataDirectory) -> Result<(), StartError> {
+    let written = founding.write(&*directory.files, &directory.dir);
+    written.map_err(|source| unwritten(&directory.dir, source))
 }
 
 fn unwritten(dir: &Path, source: std::io::Error) -> StartError {
     StartError::Log(OpenError::Io {
-        operation: "writing what belongs to the group",
+        operation: "update of the founding file",
         file: dir.to_owned(),
         source,
     })

@@ -1,8 +1,9 @@
-//! A leader whose disk is full gives leadership to a voter that has room: it could only refuse its clients' commands.
+//! Transfers leadership away from a node whose disk is full, which could only reject commands.
 //!
-//! The voters are asked whether they have room. Where the disks of most are full, this node goes on leading, and answers reads.
-//! Another leader would soon accept commands that are not committed, and full disks would write them into the room that their nodes
-//! need to vote and to start. Nodes that are down do not count as full: one full disk and one restart would stop a group of three.
+//! The leader first asks the voters whether they have free space. If a majority of disks is full,
+//! it keeps leading and serves reads. A new leader would accept commands that cannot commit, and
+//! the full nodes would write them into the reserve that they need to vote and restart. Unreachable
+//! nodes do not count as full, or one full disk and one restart would stop a group of three.
 
 use super::assembly::Ended;
 use crate::{Endpoint, transport::snapshots::SnapshotTransfers};
@@ -15,12 +16,13 @@ use consensus_core::{
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
 
-/// A disk is full for a moment now and then: a new snapshot is written before the old one goes. Also how often a follower whose
-/// disk is full looks whether it has been elected: the log still takes what that needs.
+/// How long the disk must stay full. It can fill briefly, because a new snapshot is written before
+/// the old one is deleted. This is also how often a follower with a full disk checks whether it has
+/// been elected, which the log's reserve still allows.
 const FULL_FOR: Duration = Duration::from_millis(500);
-/// Before a leader that has found no other looks for one again.
+/// The initial backoff after finding no successor.
 const PAUSE: Duration = Duration::from_secs(1);
-/// That doubles up to this.
+/// The backoff doubles up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A replica whose disk may become full.
@@ -33,7 +35,7 @@ pub(super) struct FullDisk {
 }
 
 impl FullDisk {
-    /// Watches the disk until the replica has ended: the endpoint of a host outlives its replicas.
+    /// Watches the disk until the replica stops. A host's endpoint outlives its replicas.
     pub(super) fn start(self, endpoint: &Endpoint, ended: Ended) {
         endpoint.spawn(async move {
             tokio::select! {
@@ -43,12 +45,12 @@ impl FullDisk {
         });
     }
 
-    /// Hands leadership over whenever this node leads and its disk is full.
+    /// Transfers leadership whenever this node leads with a full disk.
     async fn hand_over(self) -> Infallible {
         loop {
             stays_full(|| self.watch.disk_filled(), || self.is_full()).await;
             let mut pause = PAUSE;
-            while let Some(view) = self.leads_in_vain() {
+            while let Some(view) = self.leads_with_full_disk() {
                 if self.find_leader(&view).await {
                     break;
                 }
@@ -62,20 +64,20 @@ impl FullDisk {
         self.watch.status().disk_full
     }
 
-    /// The log, if this node leads and its disk is full.
-    fn leads_in_vain(&self) -> Option<LogView> {
+    /// The log's status, if this node leads with a full disk.
+    fn leads_with_full_disk(&self) -> Option<LogView> {
         let status = self.watch.status();
         let log = status.disk_full.then_some(status.log)?;
         log.filter(|view| view.role == LogRole::Leader)
     }
 
-    /// Asks one voter after another to lead, until one does. False when this node still leads, and its disk is full.
+    /// Tries each candidate in turn. Returns false if this node still leads with a full disk.
     async fn find_leader(&self, view: &LogView) -> bool {
         let members = self.members.borrow().clone();
         let votes = |node| members.as_ref().is_none_or(|group| group.is_voter(node));
         let count = members.as_ref().map(|group| group.members.voters.len());
         let count = count.unwrap_or(view.peers.len() + 1);
-        // One that needs a snapshot could not lead for long.
+        // A voter that needs a snapshot would take too long to catch up.
         let voters = view.peers.iter();
         let voters = voters.filter(|peer| votes(peer.node) && !peer.snapshot);
         let voters: Vec<_> = voters.map(|peer| peer.node).collect();
@@ -95,7 +97,7 @@ impl FullDisk {
                     tracing::info!(
                         group,
                         ?answer,
-                        "this node's disk is full, and node {to} does not lead"
+                        "this node's disk is full, but the leadership transfer to node {to} failed"
                     );
                 }
             }
@@ -104,7 +106,7 @@ impl FullDisk {
     }
 }
 
-/// Waits until the disk has become full and is so some time later.
+/// Waits until the disk fills and is still full after [`FULL_FOR`].
 async fn stays_full<F: Future<Output = ()>>(filled: impl Fn() -> F, is_full: impl Fn() -> bool) {
     loop {
         filled().await;
@@ -115,16 +117,18 @@ async fn stays_full<F: Future<Output = ()>>(filled: impl Fn() -> F, is_full: imp
     }
 }
 
-/// Those of so many `voters` that may lead, best first: those that have room go before those that do not say. None where most
-/// disks are full, this node's included. Each group begins with another one, or the first would lead all groups of this node, and be
-/// the next to fill up. How much of the log each has does not matter: a transfer waits for the rest.
+/// Orders the candidates for leadership: first those with free space, then those whose space is
+/// unknown. Returns none if a majority of the `voters`, including this node, is full.
+///
+/// Each group starts at another candidate. Otherwise one node would take over all groups and fill
+/// up next. Log lengths do not matter, because a transfer waits for its target to catch up.
 fn successors(
     group: GroupId,
     voters: usize,
     rooms: impl IntoIterator<Item = (NodeId, Option<bool>)>,
 ) -> Vec<NodeId> {
     let (mut free, mut unknown) = (Vec::new(), Vec::new());
-    // With this node's disk.
+    // Count this node's disk.
     let mut full = 1;
     for (node, room) in rooms {
         match room {
@@ -159,11 +163,12 @@ mod tests {
         assert_eq!(asked(0, [room, room, full, room]), [2, 3, 5].map(NodeId));
         assert_eq!(asked(0, [None, room, None, full]), [3, 2, 4].map(NodeId));
         assert_eq!(asked(0, [full; 4]), []);
-        // They share the groups of the node.
+        // Different groups prefer different successors.
         assert_eq!(asked(1, [room, room, full, room]), [3, 5, 2].map(NodeId));
     }
 
-    /// Clients did not learn whether their commands were carried out, and nodes used up the room that they need to start.
+    /// Otherwise clients would get unknown outcomes, and nodes would use up the reserve that they
+    /// need to restart.
     #[test]
     fn no_other_voter_leads_where_most_disks_are_full() {
         let (group, [two, three]) = (GroupId(0), [2, 3].map(NodeId));
@@ -174,29 +179,30 @@ mod tests {
         assert_eq!(successors(group, 3, both), [three, two]);
     }
 
-    /// One full disk must not stop a group that has a majority, as while another node is started again.
+    /// One full disk must not stop a group that has a majority, for example during a rolling
+    /// restart.
     #[test]
     fn one_full_disk_stops_neither_a_group_of_two_nor_one_with_a_node_down() {
         let (group, three, room) = (GroupId(0), NodeId(3), Some(true));
         assert_eq!(successors(group, 2, [(three, room)]), [three]);
-        // One that is down does not answer.
+        // A node that is down does not reply.
         assert_eq!(successors(group, 3, [(three, room)]), [three]);
     }
 
-    /// All groups of the node changed their leaders, and never came back.
+    /// Otherwise all groups of the node would change leaders and never change back.
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_is_full_for_a_moment_moves_no_leadership() {
-        let (fills, looks) = (Cell::new(0), Cell::new(0));
+        let (fills, checks) = (Cell::new(0), Cell::new(0));
         let filled = || {
             fills.set(fills.get() + 1);
             ready(())
         };
-        // There is room again at the first look.
+        // The disk has space again at the first check.
         let is_full = || {
-            looks.set(looks.get() + 1);
-            looks.get() > 1
+            checks.set(checks.get() + 1);
+            checks.get() > 1
         };
         stays_full(filled, is_full).await;
-        assert_eq!((fills.get(), looks.get()), (2, 2));
+        assert_eq!((fills.get(), checks.get()), (2, 2));
     }
 }

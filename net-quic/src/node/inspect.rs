@@ -13,8 +13,8 @@ use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// Everything that the status is made from.
-pub(super) struct Inspected {
+/// The sources of a replica's status.
+pub(super) struct StatusSource {
     pub(super) algorithm: &'static str,
     pub(super) node: NodeId,
     pub(super) boot: Boot,
@@ -26,28 +26,29 @@ pub(super) struct Inspected {
     pub(super) transfers: Option<Arc<SnapshotTransfers>>,
     /// `None` without a replicated log.
     pub(super) checksums: Option<Arc<Checksums>>,
-    /// Connected nodes, and how long its certificate is valid.
+    /// Returns the connected nodes and the certificate's remaining validity.
     pub(super) look: Box<dyn Fn() -> (Vec<NodeId>, Duration) + Send + Sync>,
     pub(super) round_trips: Box<dyn Fn() -> BTreeMap<NodeId, Duration> + Send + Sync>,
-    /// The nodes to which this one keeps a connection.
+    /// Returns the nodes to which this node maintains a connection.
     #[cfg(feature = "monitor")]
     pub(super) members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
-    /// Its protocol elects a leader, without which it cannot serve.
+    /// The protocol elects a leader, and cannot serve without one.
     #[cfg(feature = "monitor")]
     pub(super) is_led: bool,
     #[cfg(feature = "monitor")]
     pub(super) required_peers: super::readiness::RequiredPeers,
-    /// Its application has a task of its own, whose work is timed.
+    /// The application runs on its own task, whose busy time is measured.
     #[cfg(feature = "monitor")]
     pub(super) is_apart: bool,
-    /// Its protocol commits transactions.
+    /// The protocol is an atomic commit protocol.
     #[cfg(feature = "monitor")]
     pub(super) commits: bool,
 }
 
-impl Inspected {
-    /// Whether the group has removed this node. Its replica may run on, hears of no leader and lacks whatever comes. (One
-    /// that was added again reads old memberships at first, but hears the leader.)
+impl StatusSource {
+    /// Whether the group has removed this node. Its replica may keep running, but knows no leader
+    /// and receives no entries. A readmitted node also replays old memberships without itself, but
+    /// it knows the leader.
     #[cfg(feature = "monitor")]
     pub(super) fn is_removed(&self) -> bool {
         let group = self.group.borrow();
@@ -58,10 +59,10 @@ impl Inspected {
         group.as_ref().is_some_and(removes) && self.watch.status().leader.is_none()
     }
 
-    /// Whether clients can be sent here.
+    /// Checks whether the replica can serve clients.
     ///
     /// # Errors
-    /// A sentence that says why not.
+    /// A sentence with the reason why it cannot.
     #[cfg(feature = "monitor")]
     pub(super) fn is_ready(&self) -> Result<(), String> {
         let (status, applied) = (self.watch.status(), self.watch.counts().applied);
@@ -88,7 +89,7 @@ impl Inspected {
         }
     }
 
-    /// As JSON. Fields may be added, never renamed.
+    /// The status as JSON. Fields may be added, but never renamed.
     pub(super) fn text(&self) -> String {
         let (connected, certificate_expires) = (self.look)();
         let round_trips = (self.round_trips)();
@@ -146,8 +147,8 @@ impl Inspected {
     }
 }
 
-/// How many entries the node has not applied although it knows that they are committed. A snapshot on its way here
-/// shows more of them than the log, in which they never are.
+/// The number of entries that are known to be committed but are not applied yet. Includes those in
+/// an incoming snapshot, which never appear in the log.
 #[cfg(feature = "monitor")]
 fn behind(view: &LogView, arriving: Option<Transfer>, applied: u64) -> u64 {
     let covered = arriving.map_or(consensus_core::Index::ZERO, |transfer| transfer.index);
@@ -156,7 +157,7 @@ fn behind(view: &LogView, arriving: Option<Transfer>, applied: u64) -> u64 {
 
 fn members(group: &Group) -> serde_json::Value {
     let address = |member: &Member| {
-        // As the log says, also where no node can be reached.
+        // Show the address as the log has it, even if it is not connectable.
         let socket = crate::address_of(member).map(|address| address.to_string());
         socket.or_else(|| Some(crate::host_of(member)?.to_string()))
     };
@@ -189,8 +190,8 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The last entry and the last committed one. The view is published at intervals, and what is applied is counted at
-/// once: it is in the log and committed, also when the view does not show it yet.
+/// The last index and the commit index. The view is published periodically while `applied` is
+/// always current, and an applied entry is necessarily stored and committed.
 pub(super) fn last_and_committed(view: &LogView, applied: u64) -> (u64, u64) {
     (view.last.0.max(applied), view.commit.0.max(applied))
 }
@@ -235,7 +236,7 @@ mod tests {
         }
     }
 
-    /// An operator would take a node that has applied more than is committed for a broken one.
+    /// An applied index above the commit index would look like a bug to an operator.
     #[test]
     fn what_is_applied_is_shown_as_committed() {
         assert_eq!(last_and_committed(&view(), 9), (9, 9));
@@ -256,7 +257,7 @@ mod tests {
         assert_eq!(behind(&view(), None, 4), 1);
         assert_eq!(behind(&view(), None, 9), 0);
         assert_eq!(behind(&view(), Some(arriving), 5), 95);
-        // A transfer that broke off is still recorded. The node has caught up by other means.
+        // An aborted transfer is still recorded, but the node has caught up by other means.
         assert_eq!(behind(&view(), Some(arriving), 100), 0);
     }
 }

@@ -1,6 +1,7 @@
 //! A warning when a group has had no leader for a while.
 //!
-//! A node that waits for others logs nothing else, and a program that waits for the node does not say why either.
+//! Without it, a node that waits for a quorum would log nothing, and a program that waits for the
+//! node would hang without explanation.
 
 use consensus_core::{Epoch, NodeId};
 use std::time::Duration;
@@ -9,21 +10,23 @@ use tokio::{sync::watch, time::timeout};
 /// Longer than several elections on a busy machine.
 const WARNED_AFTER: Duration = Duration::from_secs(30);
 
-/// Who leads, as the protocol says: the application may hear of it much later.
+/// The leader according to the protocol. The application may learn of it much later.
 type Led = watch::Receiver<(Epoch, Option<NodeId>)>;
 
-/// Logs it for as long as the node runs.
+/// Spawns a task that logs the warning while the node runs.
 pub(super) fn log(led: Led) {
-    tokio::spawn(look(led, || {
+    tokio::spawn(watch_leader(led, || {
         tracing::warn!(
-            "no leader has been known here for {WARNED_AFTER:?}: a majority of the group's nodes has to run, and to reach \
-             each other; if the group has removed this node, stop it"
+            "no leader has been known here for {WARNED_AFTER:?}: a majority of the group's nodes \
+             must be running and connected to each other; if the group has removed this node, \
+             stop it"
         );
     }));
 }
 
-/// Calls `warn` once for each time that no leader is known for so long. Returns when the node has ended.
-async fn look(mut led: Led, warn: impl Fn()) {
+/// Calls `warn` once per leaderless period that exceeds [`WARNED_AFTER`]. Returns when the node
+/// stops.
+async fn watch_leader(mut led: Led, warn: impl Fn()) {
     loop {
         let soon = timeout(WARNED_AFTER, until(&mut led, true)).await;
         let runs = match soon {
@@ -39,7 +42,7 @@ async fn look(mut led: Led, warn: impl Fn()) {
     }
 }
 
-/// Waits until a leader is known, or none is. False when the node has ended.
+/// Waits until the presence of a leader equals `is_known`. Returns false if the node has stopped.
 async fn until(led: &mut Led, is_known: bool) -> bool {
     let changed = led.wait_for(|(_, leader)| leader.is_some() == is_known);
     changed.await.is_ok()
@@ -54,7 +57,7 @@ mod tests {
     async fn a_long_time_without_a_leader_is_warned_of_once() {
         let (leads, led) = watch::channel((Epoch::ZERO, None));
         let (warned, mut warnings) = mpsc::unbounded_channel();
-        tokio::spawn(look(led, move || warned.send(()).unwrap()));
+        tokio::spawn(watch_leader(led, move || warned.send(()).unwrap()));
         assert_eq!(warnings.recv().await, Some(()), "none since the start");
 
         let two = Some(NodeId(2));

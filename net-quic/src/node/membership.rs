@@ -1,4 +1,4 @@
-//! Changes of a group's members, for code that acts on them.
+//! Lets applications watch a group's membership.
 
 use super::RunningNode;
 use consensus_core::{runtime::Runnable, service::Group};
@@ -6,13 +6,14 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 impl<A: Runnable> RunningNode<A> {
-    /// [`group`](Self::group) each time that it changes: a node was added, removed or given a vote, or has another address. The
-    /// receiver may outlive the node. It has the newest membership only, so a change may pass unseen when another one follows.
+    /// Watches [`group`](Self::group), which changes when a node is added, removed, promoted or
+    /// given a new address. The receiver may outlive the node. It holds only the latest membership,
+    /// so it can skip a change that is quickly followed by another.
     ///
     /// ```no_run
     /// # async fn run<A: consensus_core::runtime::Runnable>(node: net_quic::node::RunningNode<A>) {
     /// let mut changes = node.group_changes();
-    /// // First what holds now, as soon as the node knows it. An error: the node has ended.
+    /// // Yields the current membership first, once known. An error means that the node has stopped.
     /// while changes.changed().await.is_ok() {
     ///     let group = changes.borrow_and_update().clone();
     ///     let voters = group.map_or(0, |group| group.members.voters.len());

@@ -1,4 +1,4 @@
-//! A whole node: a log on disk, the tokio runtime and this transport around one algorithm.
+//! A complete node: one algorithm with a write-ahead log, the tokio runtime and the QUIC transport.
 //!
 //! **Prefer [`ClusterDir::start`](crate::ClusterDir::start)**, which has safe defaults. The start
 //! functions here are for programs that manage directories and certificates themselves. With
@@ -12,7 +12,7 @@
 //! use net_quic::node::{self, Durability, Settings};
 //!
 //! let cluster = ClusterId(7);
-//! // Once in the life of a folder: the explicit act by which a node begins.
+//! // Format the data directory once. A start never does that implicitly.
 //! node::init("data".as_ref(), cluster, NodeId(1))?;
 //! let members = [(NodeId(1), "127.0.0.1:7001".parse()?)];
 //! let mut node = node::start(Settings::<A> {
@@ -25,31 +25,33 @@
 //! # }
 //! ```
 //!
-//! The application works on the task that also sends heartbeats. If a command may take long, set `runtime.placement` to
-//! [`Placement::Apart`](consensus_core::runtime::Placement::Apart), as [`ClusterDir`](crate::ClusterDir) does.
+//! By default the application runs on the task that also sends heartbeats. If a command may take
+//! long, set `runtime.placement` to
+//! [`Placement::Apart`](consensus_core::runtime::Placement::Apart), as
+//! [`ClusterDir`](crate::ClusterDir) does.
 
 mod assembly;
 mod backup;
 mod bootstrap;
 mod calls;
 mod checksums;
+mod directory;
 pub(crate) mod disk_state;
 mod durability;
 mod error;
-mod folder;
 mod founding;
 mod full_disk;
 mod host;
 mod inspect;
 mod leader_task;
 mod leaderless;
+mod liveness;
 mod membership;
 #[cfg(feature = "monitor")]
 mod monitor;
 mod opening;
 mod participation;
 mod preference;
-mod pulses;
 #[cfg(feature = "monitor")]
 mod readiness;
 mod replica;
@@ -83,7 +85,7 @@ use consensus_core::{
     service::{Group, Manage, Service},
     storage::wal::{self, FormatError},
 };
-use founding::{Found, Said};
+use founding::{DiskState, ExpectedBootstrap};
 use futures_util::future::BoxFuture;
 use opening::Start;
 use std::{
@@ -96,40 +98,41 @@ use std::{
 };
 use tokio::{task::JoinHandle, time::timeout};
 
-/// The one group of a node that runs one algorithm.
+/// Group 0: the only group of a single-group node.
 pub(crate) const GROUP: GroupId = GroupId(0);
 
-/// Formats an empty or missing folder for a node: done once, by an operator or a tool, never by a start.
+/// Formats an empty or missing data directory for a node. An operator or tool does this once; a
+/// start never does.
 ///
 /// An initial member on a newly formatted disk takes part only after *all* other initial members
 /// have been reached once and have recorded that disk. Otherwise two lost disks of three would form
 /// a new, empty cluster. To start a cluster with only a majority, call [`name_disks`] first.
 ///
 /// # Errors
-/// When the folder is not empty, or the system refuses.
+/// If the directory is not empty, or on an I/O error.
 pub fn init(dir: &Path, cluster: ClusterId, node: NodeId) -> Result<DiskId, FormatError> {
     wal::format(dir, wal::Identity { cluster, node })
 }
 
-/// A node that runs. Dropping it ends it without waiting: its folder and its address are free a little later.
-/// [`shutdown`](Self::shutdown) waits for that.
+/// A running node. Dropping it stops the node without waiting, so its directory and address are
+/// released a little later. [`shutdown`](Self::shutdown) waits for that.
 pub struct RunningNode<A: Runnable> {
     running: Running<A>,
     endpoint: Arc<Endpoint>,
-    /// It is the only one of its node, which ends with it.
-    is_alone: bool,
+    /// This is the node's only replica, so the endpoint closes with it.
+    is_single_group: bool,
     address: SocketAddr,
     boot: Boot,
     disk: DiskId,
     report: wal::Report,
     transfers: Option<Arc<SnapshotTransfers>>,
-    /// Frees its folder and its address, once it has stopped by itself.
+    /// The task that releases the directory and the address after the node has failed.
     freeing: Option<JoinHandle<()>>,
     backups: Option<Arc<Backups>>,
     preferences: preference::Preferences,
-    inspected: Arc<inspect::Inspected>,
+    status_source: Arc<inspect::StatusSource>,
     #[cfg(feature = "monitor")]
-    durations: monitor::Durations,
+    durations: monitor::RequestDurations,
 }
 
 impl<A: Runnable> fmt::Debug for RunningNode<A> {
@@ -145,11 +148,12 @@ impl<A: Runnable> fmt::Debug for RunningNode<A> {
 /// Opens the disk, binds the socket and starts a node with the protocol's built-in service. To run
 /// your own application, use [`ClusterDir::start`](crate::ClusterDir::start).
 ///
-/// When the future is dropped, for example by a time limit, reading the log goes on, and its folder stays locked until that is
-/// through.
+/// If the future is dropped, for example by a timeout, the log is still read to its end, and the
+/// directory stays locked until then.
 ///
 /// # Errors
-/// [`StartError`]. A log that was opened has counted this start, and is closed again.
+/// [`StartError`]. If the log was already open, its boot number has advanced and it is closed
+/// again.
 ///
 /// # Panics
 /// Outside a tokio runtime.
@@ -176,7 +180,7 @@ pub async fn start_with<A: Runnable>(
     start_limited(settings, Arc::default(), assembly::any_service(service)).await
 }
 
-/// The same for a service with a limit of sessions.
+/// Starts a node whose service may have a session limit.
 async fn start_limited<A: Runnable>(
     settings: Settings<A>,
     limit: Arc<SessionLimit>,
@@ -205,84 +209,88 @@ async fn start_limited<A: Runnable>(
     let elects = |members: &Members, node| {
         A::config(&protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
     };
-    let founders = |said: &Said, found: &Found<'_>| founding::founders::<A>(said, &protocol, found);
-    let (place, replica, pulses) = opened.bind(&limit, &elects, &founders)?;
+    let founders = |expected: &ExpectedBootstrap, found: &DiskState<'_>| {
+        founding::founders::<A>(expected, &protocol, found)
+    };
+    let (node_context, replica, liveness) = opened.bind(&limit, &elects, &founders)?;
     let inbox = runtime::inbox::<A::Message>(&replica.reports, &replica.options);
-    let transport = place
+    let transport = node_context
         .endpoint
-        .peers::<A::Message>(GROUP, limit.delay(Arrivals(inbox.clone())));
-    let (running, calls) = replica.run(protocol, place, inbox, Box::new(transport), service)?;
+        .peers::<A::Message>(GROUP, limit.delay(InboundHandler(inbox.clone())));
+    let (running, calls) =
+        replica.run(protocol, node_context, inbox, Box::new(transport), service)?;
     let endpoint = &running.endpoint;
     endpoint.follow(running.running.group());
     endpoint.follow_leader(running.running.watch().led());
-    if let Some(pulses) = pulses {
-        opening::end_pulses(endpoint, pulses, Box::pin(running.running.ended()));
+    if let Some(liveness) = liveness {
+        opening::report_stop_to_peers(endpoint, liveness, Box::pin(running.running.ended()));
     }
-    calls.serve(endpoint, &running.inspected);
+    calls.serve(endpoint, &running.status_source);
     Ok(running)
 }
 
-fn draw() -> Result<u64, io::Error> {
+fn random_u64() -> Result<u64, io::Error> {
     crate::random::bytes().map(u64::from_le_bytes)
 }
 
 impl<A: Runnable> RunningNode<A> {
-    /// Where it listens.
+    /// The address that the node listens on.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its id.
+    /// The node's ID.
     #[must_use]
     pub const fn id(&self) -> NodeId {
         self.running.node()
     }
 
-    /// Its incarnation.
+    /// The boot number: how often the node has started on this disk.
     #[must_use]
     pub const fn boot(&self) -> Boot {
         self.boot
     }
 
-    /// The disk that it writes to. Of a replica on a [`Host`]: the identity under which its group has to
-    /// [add](consensus_core::runtime::Management::add_learner) it.
+    /// The disk ID of the data directory. For a replica on a [`Host`], the identity under which its
+    /// group has to [add](consensus_core::runtime::Management::add_learner) it.
     #[must_use]
     pub const fn disk(&self) -> DiskId {
         self.disk
     }
 
-    /// What opening the log found and did.
+    /// What recovery found and repaired when the log was opened.
     #[must_use]
     pub const fn report(&self) -> &wal::Report {
         &self.report
     }
 
-    /// Its clients' side, without a network in between.
+    /// An in-process handle for client requests, which bypasses the network.
     #[must_use]
     pub const fn handle(&self) -> &Handle {
         self.running.handle()
     }
 
-    /// A look inside that never waits.
+    /// The latest published status. Never blocks.
     #[must_use]
     pub fn status(&self) -> Status {
         self.running.status()
     }
 
-    /// Whether its group of Raft or Multi-Paxos is idle, and it has stopped its heartbeats and timers.
+    /// Whether the replica is quiescent: its Raft or Multi-Paxos group is idle, and it has stopped
+    /// its heartbeats and timers.
     #[must_use]
     pub fn is_resting(&self) -> bool {
         self.running.watch().is_resting()
     }
 
-    /// What it has counted so far.
+    /// The runtime's counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.running.counts()
     }
 
-    /// Counters of its snapshots, and the transfers under way. All zero where none are kept.
+    /// Snapshot counters and the transfers in progress. All zero if the node stores no snapshots.
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStatus {
         self.transfers
@@ -291,20 +299,20 @@ impl<A: Runnable> RunningNode<A> {
             .unwrap_or_default()
     }
 
-    /// The membership of its group, as far as this node knows it. None before it does, and always
-    /// where the contract has no members. See [`group_changes`](Self::group_changes) too.
+    /// The group's membership as this node knows it. `None` until it is known, and for contracts
+    /// without a membership. See also [`group_changes`](Self::group_changes).
     #[must_use]
     pub fn group(&self) -> Option<Arc<Group>> {
         self.running.group().borrow().clone()
     }
 
-    /// How long a packet takes to each connected node and back, as last measured.
+    /// The latest round-trip time to each connected node.
     #[must_use]
     pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         self.endpoint.round_trips()
     }
 
-    /// The network's counters.
+    /// The transport's counters.
     #[must_use]
     pub fn stats(&self) -> Arc<Stats> {
         self.endpoint.stats()
@@ -315,8 +323,8 @@ impl<A: Runnable> RunningNode<A> {
         self.endpoint.set_members(addresses);
     }
 
-    /// The same as [`set_addresses`](Self::set_addresses), by host names or addresses. A name is resolved each time
-    /// that a connection is made.
+    /// Like [`set_addresses`](Self::set_addresses), but also accepts host names. They are resolved
+    /// for each new connection.
     pub fn set_hosts(&self, hosts: BTreeMap<NodeId, HostAddress>) {
         self.endpoint.set_hosts(hosts);
     }
@@ -329,12 +337,12 @@ impl<A: Runnable> RunningNode<A> {
         self.endpoint.require_equal(name, value);
     }
 
-    /// Resolves host names with `resolver` from now on, in place of the operating system's.
+    /// Replaces the operating system's resolver for host names.
     pub fn set_resolver(&self, resolver: Arc<dyn Resolver>) {
         self.endpoint.set_resolver(resolver);
     }
 
-    /// When its certificate ends, and what uses another.
+    /// The certificate's expiry time, and the endpoint on which to reload it.
     pub(crate) fn certificate(&self) -> (tokio::sync::watch::Receiver<SystemTime>, Weak<Endpoint>) {
         (self.endpoint.ends(), Arc::downgrade(&self.endpoint))
     }
@@ -355,16 +363,17 @@ impl<A: Runnable> RunningNode<A> {
         self.endpoint.reload_if_accepted(identity).await
     }
 
-    /// Waits until the node stops by itself, which it does only when something breaks. It then
-    /// answers no calls any more, and can be started again: its folder and its address are free.
+    /// Waits until the node stops by itself, which happens only on a failure. It then serves no
+    /// more requests, and can be restarted: its directory and address have been released.
     ///
     /// # Errors
-    /// What broke.
+    /// The failure that stopped the node.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
         let ended = self.stopped().await;
-        // On a task: the caller may give this up and wait again, or wait outside the node's runtime.
+        // Use a task, because the caller may cancel this future and wait again, or wait outside the
+        // node's runtime.
         let freeing = self.freeing.get_or_insert_with(|| {
-            let endpoint = self.is_alone.then(|| Arc::clone(&self.endpoint));
+            let endpoint = self.is_single_group.then(|| Arc::clone(&self.endpoint));
             let freed = free(self.transfers.clone(), endpoint);
             self.endpoint.runtime().spawn(freed)
         });
@@ -374,37 +383,44 @@ impl<A: Runnable> RunningNode<A> {
         ended
     }
 
-    /// The same, but its address may still be in use.
+    /// Like [`wait`](Self::wait), but the address may still be in use.
     pub(crate) async fn stopped(&mut self) -> Result<(), NodeError> {
         self.running.wait().await
     }
 
-    /// Transfers leadership if this node leads a replicated log, shards or a replicated coordinator, so that no election timeout has to
-    /// pass first; refuses new calls, lets open ones end or answers them with *unknown*, gives up a snapshot that is being
-    /// written, syncs and seals the log, and closes its connections. Another node can have its folder and its
-    /// address then.
+    /// Shuts the node down gracefully. Afterwards another node can use its directory and address.
+    ///
+    /// If the node leads a replicated log, a shard or a replicated coordinator, it first transfers
+    /// leadership, which saves the group an election timeout. It then rejects new requests,
+    /// completes those in flight or reports their outcome as *unknown*, abandons any snapshot that
+    /// is being written, syncs and seals the log, and closes its connections.
     ///
     /// # Errors
-    /// What broke before or while shutting down. After [`NodeError::Hangs`] end the process before the node is started
-    /// again.
+    /// Any failure before or during shutdown. After [`NodeError::Hangs`], exit the process before
+    /// restarting the node.
     pub async fn shutdown(self) -> Result<(), NodeError> {
-        // The status names the leader of the first shard only. A node that leads none refuses at once.
+        // The status names only the first shard's leader, so always ask. A node that leads no shard
+        // rejects the request immediately.
         let may_lead_shards = A::CONTRACT == Contract::AtomicCommit;
         if may_lead_shards || self.running.status().leader == Some(self.id()) {
-            // If no other node can take over, the group has no leader for an election timeout, as after a
-            // crash.
+            // If no other node can take over, the group is leaderless for an election timeout, as
+            // after a crash.
             let handed = self.running.handle().manage(Manage::Transfer(None));
             let farthest = self.round_trips().into_values().max().unwrap_or_default();
             let _ = timeout(runtime::hand_over_within(farthest), handed).await;
         }
         let ended = self.running.shutdown().await;
-        free(self.transfers, self.is_alone.then_some(self.endpoint)).await;
+        free(
+            self.transfers,
+            self.is_single_group.then_some(self.endpoint),
+        )
+        .await;
         ended
     }
 }
 
-/// Waits until a replica that has ended uses its folder no more, and until the address of `endpoint` is free.
-/// Boxed, or it would be compiled again in every crate that starts a node.
+/// Waits until a stopped replica no longer writes to its directory, and `endpoint` has released its
+/// address. Boxed so that it is not compiled again in every crate that starts a node.
 fn free(
     transfers: Option<Arc<SnapshotTransfers>>,
     endpoint: Option<Arc<Endpoint>>,
@@ -419,18 +435,18 @@ fn free(
     })
 }
 
-/// Messages from the network to the pump.
-struct Arrivals<M>(Inbox<M>);
+/// Forwards messages from the network to the runtime's inbox.
+struct InboundHandler<M>(Inbox<M>);
 
-impl<M> Clone for Arrivals<M> {
+impl<M> Clone for InboundHandler<M> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<M: Wire + Send + 'static> Inbound<M> for Arrivals<M> {
+impl<M: Wire + Send + 'static> Inbound<M> for InboundHandler<M> {
     async fn receive(&self, from: NodeId, message: M, bytes: usize) {
-        // A node that has stopped receives nothing; its endpoint is about to close.
+        // This fails only if the node has stopped, and then its endpoint is about to close.
         let _ = self.0.receive(from, message, bytes).await;
     }
 

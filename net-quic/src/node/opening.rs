@@ -1,18 +1,19 @@
-//! The part of a node's start that is the same for all algorithms: it opens the disk and binds the socket.
+//! The algorithm-independent part of starting a node: opens the disk and binds the socket.
 //!
-//! Nothing here is generic, and the future is boxed: so it is compiled once, and not in every program for each algorithm.
+//! Nothing here is generic and the future is boxed, so it is compiled once instead of per program
+//! and algorithm.
 
 #[cfg(feature = "monitor")]
 use super::monitor;
 use super::{
     Durability, GROUP, Joins, StartError,
-    assembly::{Assembly, Ended, Place},
+    assembly::{Assembly, Ended, NodeContext},
     bootstrap::Confirmations,
-    draw,
-    durability::{self, Opened, waiting},
-    folder::Folder,
-    founding::{Found, FoundersOf, Kept, Said},
-    pulses::Pulses,
+    directory::DataDirectory,
+    durability::{self, Opened, run_blocking},
+    founding::{BootstrapFile, DiskState, ExpectedBootstrap, InitialMembersOf},
+    liveness::LivenessMonitor,
+    random_u64,
 };
 use crate::{
     Endpoint, EndpointConfig, Identity, Limits, LinkControl,
@@ -27,7 +28,7 @@ use consensus_core::{
 };
 use std::{collections::BTreeMap, iter, net::SocketAddr, pin::Pin, sync::Arc};
 
-/// [`Settings`](super::Settings) without the protocol's options, and what has to be known of the algorithm.
+/// [`Settings`](super::Settings) without the protocol's options, plus the algorithm's constants.
 pub(super) struct Start {
     pub(super) algorithm: &'static str,
     pub(super) cluster_settings: Values,
@@ -47,13 +48,13 @@ pub(super) struct Start {
     pub(super) link: Option<LinkControl>,
 }
 
-/// A node whose log is open, and that has no socket yet.
+/// A node whose log is open but whose socket is not bound yet.
 pub(super) struct Unbound {
     start: Start,
-    said: Said,
+    expected: ExpectedBootstrap,
     address: SocketAddr,
     opened: Opened,
-    founding: Option<Kept>,
+    founding: Option<BootstrapFile>,
     /// None if the replica need not wait for bootstrap.
     confirmations: Option<Arc<Confirmations>>,
     snapshots: Option<SnapshotStore>,
@@ -62,19 +63,19 @@ pub(super) struct Unbound {
 type Opening = Pin<Box<dyn Future<Output = Result<Unbound, StartError>> + Send>>;
 
 impl Start {
-    /// Checks the data folder, and reads the log.
+    /// Checks the data directory and reads the log.
     pub(super) fn open(mut self) -> Opening {
         Box::pin(async move {
-            let (founders, address) = self.place()?;
-            self.runtime.seed = draw()?;
-            let said = Said {
+            let (founders, address) = self.members_and_address()?;
+            self.runtime.seed = random_u64()?;
+            let expected = ExpectedBootstrap {
                 protocol: self.algorithm,
                 founders,
             };
-            let folder = Folder::of(&self.durability, &self.files);
-            let founding = match folder.clone() {
-                // Before the log is opened, which counts a start.
-                Some(folder) => Some(check(folder, said.clone()).await?),
+            let directory = DataDirectory::of(&self.durability, &self.files);
+            let founding = match directory.clone() {
+                // Check before opening the log, which advances the boot number.
+                Some(directory) => Some(check(directory, expected.clone()).await?),
                 None => None,
             };
             let (cluster, node) = (self.cluster, self.node);
@@ -82,24 +83,26 @@ impl Start {
             let opened = durability::open(kept, wal::Identity { cluster, node }).await?;
             let lasts = opened.lasts.clone().into_iter();
             let logged = lasts.filter_map(|(group, last)| (last > Lsn::ZERO).then_some(group));
-            let confirmations = match folder.clone().zip(founding.as_ref()) {
-                Some((folder, founding)) if self.joins == Joins::Founds => {
+            let confirmations = match directory.clone().zip(founding.as_ref()) {
+                Some((directory, founding)) if self.joins == Joins::Founds => {
                     let (is_blank, named) =
                         (opened.is_blank(), founding.known().into_keys().collect());
-                    let others = said.founders.others(node).collect();
-                    waiting(move || Confirmations::open(&folder, is_blank, named, Some(&others)))
-                        .await?
+                    let others = expected.founders.others(node).collect();
+                    run_blocking(move || {
+                        Confirmations::open(&directory, is_blank, named, Some(&others))
+                    })
+                    .await?
                 }
                 _ => None,
             };
-            let snapshots = match folder {
-                Some(folder) => {
-                    let read = waiting(move || {
-                        // Of a host's folder, the subfolder may be gone that says so.
+            let snapshots = match directory {
+                Some(directory) => {
+                    let read = run_blocking(move || {
+                        // Detect a host's data directory whose `groups` subdirectory has been lost.
                         for group in logged {
-                            folder.group(group).founding(group, true)?;
+                            directory.group(group).founding(group, true)?;
                         }
-                        folder.snapshots(cluster)
+                        directory.snapshots(cluster)
                     });
                     Some(read.await?)
                 }
@@ -107,7 +110,7 @@ impl Start {
             };
             Ok(Unbound {
                 start: self,
-                said,
+                expected,
                 address,
                 opened,
                 founding,
@@ -117,8 +120,8 @@ impl Start {
         })
     }
 
-    /// The founders of the group, and the address at which this node listens.
-    fn place(&self) -> Result<(Members, SocketAddr), StartError> {
+    /// Validates and returns the initial members and the listen address.
+    fn members_and_address(&self) -> Result<(Members, SocketAddr), StartError> {
         let node = self.node;
         let founders = self.members.keys().copied();
         let founders = founders.filter(|founder| self.joins == Joins::Founds || *founder != node);
@@ -131,7 +134,8 @@ impl Start {
         let may_start = match self.joins {
             Joins::Founds => members.contains(node),
             Joins::New => has_log && listed.is_none(),
-            // Where the numbers of the nodes are fixed, another one would be taken for a further founder.
+            // With a fixed set of node IDs, an unlisted node would be mistaken for another initial
+            // member.
             Joins::Again(_) => has_log || (self.readmits && listed.is_some()),
         };
         let address = self.listen.or(listed).filter(|_| may_start);
@@ -140,11 +144,14 @@ impl Start {
     }
 }
 
-async fn check(folder: Folder, said: Said) -> Result<Kept, StartError> {
-    waiting(move || match folder.others(iter::empty())? {
-        groups if groups.is_empty() => Kept::check(&folder, (GROUP, false), &said),
+async fn check(
+    directory: DataDirectory,
+    expected: ExpectedBootstrap,
+) -> Result<BootstrapFile, StartError> {
+    run_blocking(move || match directory.others(iter::empty())? {
+        groups if groups.is_empty() => BootstrapFile::check(&directory, (GROUP, false), &expected),
         groups => Err(StartError::MoreGroups {
-            dir: folder.dir,
+            dir: directory.dir,
             groups,
         }),
     })
@@ -152,20 +159,20 @@ async fn check(folder: Folder, said: Said) -> Result<Kept, StartError> {
 }
 
 impl Unbound {
-    /// Binds the socket. `elects` says whether one of these members takes part in elections; wrong options are reported by the
-    /// start of the protocol.
+    /// Binds the socket. `elects` returns whether a member takes part in elections. Invalid options
+    /// are reported later, when the protocol starts.
     pub(super) fn bind(
         self,
         limit: &SessionLimit,
         elects: &dyn Fn(&Members, NodeId) -> bool,
-        founders: FoundersOf<'_>,
-    ) -> Result<(Place, Assembly, Option<Pulses>), StartError> {
+        founders: InitialMembersOf<'_>,
+    ) -> Result<(NodeContext, Assembly, Option<LivenessMonitor>), StartError> {
         let (start, mut opened, mut founding) = (self.start, self.opened, self.founding);
         let (node, joined) = (start.node, start.joins != Joins::Founds);
         let records = opened.records.remove(&GROUP).unwrap_or_default();
         let durable = opened.lasts.get(&GROUP).copied().unwrap_or_default();
         if let Some(founding) = &mut founding {
-            let found = Found {
+            let found = DiskState {
                 node,
                 disk: opened.disk_id,
                 boot: opened.boot,
@@ -174,17 +181,18 @@ impl Unbound {
                 joined,
                 others: BTreeMap::new(),
             };
-            founding.complete(&self.said, founders, &found)?;
+            founding.complete(&self.expected, founders, &found)?;
         }
-        limit.has_begun(durable);
-        let members = self.said.founders;
-        // Only groups with a leader rest. Nodes without a replica of them send signs of life too, for all get them.
-        let may_rest = members
+        limit.keep_if_used(durable);
+        let members = self.expected.founders;
+        // Only groups with a leader quiesce. All nodes are monitored, so those without a replica of
+        // such a group send liveness probes too.
+        let may_quiesce = members
             .iter()
             .chain([node])
             .any(|member| elects(&members, member));
         let (disk, reports) = opened.disk.group(GROUP);
-        // A machine without a replica has made no promises, and no log of its own will ever list it.
+        // A node without a replica has made no promises, and has no log that could list it.
         let joins = match elects(&members, node) {
             false if joined => Joins::New,
             _ => start.joins,
@@ -202,7 +210,7 @@ impl Unbound {
         };
         let endpoint = Endpoint::bind_as(config, joins)?;
         if let Some(founding) = founding {
-            founding.guard(&endpoint);
+            founding.track_disks(&endpoint);
         }
         if let Some(confirmations) = self.confirmations {
             confirmations.await_for(&endpoint, GROUP, &members.others(node).collect());
@@ -211,26 +219,27 @@ impl Unbound {
             .cluster_settings()
             .declare(Some(GROUP), start.cluster_settings);
         let endpoint = endpoint.listen();
-        // Both addresses are tried where they differ: contacts say where nodes are now, and members where they were.
+        // Try both addresses if they differ: `contacts` has the current one, `members` the
+        // original.
         let mut addresses = BTreeMap::<_, Vec<_>>::new();
         for (node, address) in start.contacts.into_iter().chain(start.members) {
             addresses.entry(node).or_default().push(address);
         }
         endpoint.tell(addresses);
-        let place = Place {
+        let node_context = NodeContext {
             node,
             boot: opened.boot,
             address: endpoint.local_address()?,
             endpoint: Arc::new(endpoint),
             report: opened.report,
-            is_alone: true,
-            has_pulses: may_rest,
+            is_single_group: true,
+            has_liveness_probes: may_quiesce,
             awake: runtime::AwakeGroups::default(),
             #[cfg(feature = "monitor")]
-            durations: monitor::Durations::default(),
+            durations: monitor::RequestDurations::default(),
         };
-        let pulses = may_rest.then(|| Pulses::start(&place.endpoint));
-        // From here on the replica alone has the disk, and closes it when it ends.
+        let liveness = may_quiesce.then(|| LivenessMonitor::start(&node_context.endpoint));
+        // From here on the replica owns the disk, and closes it when it stops.
         let replica = Assembly {
             group: GROUP,
             own_disk: joins.own_disk(opened.disk_id),
@@ -242,14 +251,15 @@ impl Unbound {
             reports,
             snapshots: self.snapshots,
         };
-        Ok((place, replica, pulses))
+        Ok((node_context, replica, liveness))
     }
 }
 
-/// Tells the others when the replica has ended: the process may live on, and its signs of life with it.
-pub(super) fn end_pulses(endpoint: &Endpoint, pulses: Pulses, ended: Ended) {
+/// Notifies the peers when the replica stops, because the process and its liveness probes may
+/// continue.
+pub(super) fn report_stop_to_peers(endpoint: &Endpoint, liveness: LivenessMonitor, ended: Ended) {
     endpoint.spawn(async move {
         let _ = ended.await;
-        pulses.interrupted(GROUP);
+        liveness.interrupted(GROUP);
     });
 }

@@ -65,7 +65,8 @@ impl Participation {
         match self.awaited() {
             Some(awaited) if awaited.is_empty() => Some("bootstrap is completing".to_owned()),
             Some(awaited) => Some(describe_wait(&awaited)),
-            // With a leader it has a quorum, and the nodes that differ are learners or strangers.
+            // With a leader the replica has a quorum, so the differing nodes are learners or
+            // non-members.
             None => {
                 let difference = self.settings.minority_difference(self.group)?;
                 self.watch.status().leader.is_none().then_some(difference)

@@ -1,5 +1,5 @@
-//! Preferred leaders: transfers leadership to the node that the operator prefers, once that one has caught up, and
-//! never back and forth.
+//! Transfers leadership to the operator's preferred node once it has caught up, with backoff
+//! against flapping.
 
 use super::RunningNode;
 use crate::{Endpoint, transport::snapshots::SnapshotTransfers};
@@ -21,29 +21,29 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-/// How often a leader looks whether it should go on leading.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Looks in a row at which another node has to be fit to lead.
-const STEADY: u32 = 10;
-/// That doubles with each time that leadership comes back, up to this: about a quarter of an hour. After as many looks at which it
-/// has not come back, the wait is short again.
-const STEADY_MAX: u32 = 900;
+/// How often a leader checks for a preferred successor.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of consecutive checks at which a successor must be caught up.
+const STABLE_CHECKS: u32 = 10;
+/// That number doubles each time leadership returns, up to this limit of about 15 minutes. It is
+/// reset after as many checks without leading.
+const STABLE_CHECKS_MAX: u32 = 900;
 
-/// Decides when to hand over. Knows no clock: it is asked once in a while.
+/// Decides when to transfer leadership. It reads no clock, and counts periodic checks instead.
 #[derive(Debug, Default)]
 struct Preference {
     weights: BTreeMap<NodeId, u32>,
-    /// A task looks, until the weights are gone.
+    /// The checking task is running. It exits when the weights are cleared.
     is_watched: bool,
-    /// Looks in a row at which each other node was fit.
-    fit: SortedMap<NodeId, u32>,
-    /// What this node's log held at the last look; none if it did not lead then.
+    /// For each peer, the number of consecutive checks at which it was caught up.
+    caught_up: SortedMap<NodeId, u32>,
+    /// This node's last index at the previous check. `None` if it did not lead then.
     last: Option<Index>,
-    /// How often leadership was handed over from here.
-    handed: u32,
-    /// Looks in a row at which this node did not lead.
+    /// The number of transfers since the backoff was reset.
+    transfer_count: u32,
+    /// The number of consecutive checks at which this node did not lead.
     followed: u32,
-    /// Nodes whose disks were full when they were to lead. The others are tried before them.
+    /// Candidates that were skipped because their disks were full. Others are tried first.
     full: SortedSet<NodeId>,
 }
 
@@ -57,8 +57,8 @@ impl Preference {
         self.weights.values().all(|weight| *weight <= own)
     }
 
-    /// Called while this node leads, with what it sees of the connected voters. Returns the node to hand over to.
-    fn look<'a>(
+    /// Performs one check as leader, given the connected voters. Returns the node to transfer to.
+    fn check<'a>(
         &mut self,
         me: NodeId,
         last: Index,
@@ -66,73 +66,75 @@ impl Preference {
     ) -> Option<NodeId> {
         self.followed = 0;
         let before = self.last.replace(last);
-        let needed = STEADY
-            .saturating_mul(1 << self.handed.min(10))
-            .min(STEADY_MAX);
-        let (mut fit, mut steady) = (SortedMap::new(), Vec::new());
+        let needed = STABLE_CHECKS
+            .saturating_mul(1 << self.transfer_count.min(10))
+            .min(STABLE_CHECKS_MAX);
+        let (mut caught_up, mut steady) = (SortedMap::new(), Vec::new());
         for peer in voters {
-            // A node that has what this one had at the last look keeps up, however much is written.
+            // Compare with the previous check's last index, which a healthy follower reaches under
+            // any load.
             let has_caught_up =
                 !peer.snapshot && before.is_some_and(|before| peer.matched >= before);
             if !has_caught_up {
                 continue;
             }
-            let looks = self.fit.get(&peer.node).copied().unwrap_or_default();
-            let looks = looks.saturating_add(1);
-            fit.insert(peer.node, looks);
-            // A node that hangs may stay connected for a while. A healthy one may be inactive now and then, over a slow link:
-            // that does not begin its wait anew.
-            if looks >= needed && peer.active != Some(false) {
+            let checks = self.caught_up.get(&peer.node).copied().unwrap_or_default();
+            let checks = checks.saturating_add(1);
+            caught_up.insert(peer.node, checks);
+            // A hung node may stay connected for a while, so require activity. A healthy node on a
+            // slow link is sometimes inactive, so that does not reset its count.
+            if checks >= needed && peer.active != Some(false) {
                 steady.push(peer.node);
             }
         }
-        self.fit = fit;
+        self.caught_up = caught_up;
         let better = steady.into_iter();
         let better = better.filter(|node| self.weight(*node) > self.weight(me));
         let best = better.max_by_key(|node| {
             let has_room = !self.full.contains(node);
-            // Of equals the first.
+            // Break ties by the lowest node ID.
             (has_room, self.weight(*node), Reverse(*node))
         })?;
         if self.full.contains(&best) {
-            // All have been tried: the next round begins.
+            // All candidates have been tried, so start a new round.
             self.full.clear();
         }
-        self.handed += 1;
-        self.fit.clear();
+        self.transfer_count += 1;
+        self.caught_up.clear();
         Some(best)
     }
 
-    /// Leadership was not handed over, because the disk of `node` is full.
+    /// Records that a transfer was skipped because the disk of `node` is full.
     fn note_full(&mut self, node: NodeId) {
-        // It did not come back, so the next wait is no longer.
-        self.handed = self.handed.saturating_sub(1);
+        // No transfer took place, so undo the backoff.
+        self.transfer_count = self.transfer_count.saturating_sub(1);
         self.full.insert(node);
     }
 
-    /// This node did not lead at a look, and has then waited so long for news. The next look is due at once after a long wait.
+    /// Counts the checks that a follower skipped while it `waited` for a change. After a long wait,
+    /// the next check is due immediately.
     fn follows_for(&mut self, waited: Duration) {
-        let looks = waited.div_duration_f32(LOOK_EVERY) as u32;
-        (0..looks.clamp(1, STEADY_MAX)).for_each(|_| self.follows());
+        let checks = waited.div_duration_f32(CHECK_INTERVAL) as u32;
+        (0..checks.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.follows());
     }
 
     fn follows(&mut self) {
-        self.fit.clear();
+        self.caught_up.clear();
         self.full.clear();
         self.last = None;
         self.followed = self.followed.saturating_add(1);
-        if self.followed >= STEADY_MAX {
-            // The next failure of the preferred node does not follow closely on the last one.
-            self.handed = 0;
+        if self.followed >= STABLE_CHECKS_MAX {
+            // The preferred node has been stable for long enough to reset the backoff.
+            self.transfer_count = 0;
         }
     }
 }
 
-/// The weights of a running node, which may be changed.
+/// A running node's leader preferences, shared with the checking task.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Preferences {
     preference: Arc<Mutex<Preference>>,
-    /// Told of new weights.
+    /// Notified when the weights change.
     changed: Arc<Notify>,
 }
 
@@ -146,9 +148,9 @@ impl Preferences {
         )
     }
 
-    /// Waits until the weights or the node's status have changed, so that thousands of idle groups do not wake for each look.
-    /// Returns how long that took.
-    async fn news(&self, watch: &mut Watch) -> Duration {
+    /// Waits until the weights or the node's status change, so that thousands of idle groups do not
+    /// wake for every check. Returns the time waited.
+    async fn wait_for_change(&self, watch: &mut Watch) -> Duration {
         let since = Instant::now();
         tokio::select! {
             _ = watch.changed() => {}
@@ -157,7 +159,7 @@ impl Preferences {
         since.elapsed()
     }
 
-    /// Hands leadership over where that is wanted, for as long as the endpoint runs.
+    /// Spawns the task that checks periodically and transfers leadership.
     fn watch(
         self,
         endpoint: &Endpoint,
@@ -166,13 +168,13 @@ impl Preferences {
         group: watch::Receiver<Option<Arc<Group>>>,
         transfers: Option<Arc<SnapshotTransfers>>,
     ) {
-        let round_trips = endpoint.round_trips_later();
+        let round_trips = endpoint.weak_round_trips();
         let mut life = watch.clone();
-        let looking = async move {
-            let mut looks = interval(LOOK_EVERY);
-            looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let checking = async move {
+            let mut checks = interval(CHECK_INTERVAL);
+            checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                looks.tick().await;
+                checks.tick().await;
                 let is_watched = self.with(|now| {
                     now.is_watched = !now.weights.is_empty();
                     now.is_watched
@@ -182,12 +184,12 @@ impl Preferences {
                 }
                 let status = watch.status();
                 let Some(view) = status.log.filter(|view| view.role == LogRole::Leader) else {
-                    let waited = self.news(&mut watch).await;
+                    let waited = self.wait_for_change(&mut watch).await;
                     self.with(|now| now.follows_for(waited));
                     continue;
                 };
                 if status.disk_full {
-                    // `FullDisk` hands over where that helps.
+                    // `FullDisk` handles this case.
                     continue;
                 }
                 let group = group.borrow().clone();
@@ -196,18 +198,18 @@ impl Preferences {
                 let connected = round_trips();
                 let voters = view.peers.iter().filter(votes);
                 let voters = voters.filter(|peer| connected.contains_key(&peer.node));
-                let to = self.with(|now| now.look(me, view.last, voters));
+                let to = self.with(|now| now.check(me, view.last, voters));
                 let Some(to) = to else {
                     if self.with(|now| now.is_best(me)) {
-                        self.news(&mut watch).await;
+                        self.wait_for_change(&mut watch).await;
                     }
                     continue;
                 };
-                // It would hand leadership back.
+                // A node with a full disk would transfer leadership back.
                 if let Some(transfers) = &transfers
                     && transfers.ask_room([to]).await.get(&to) == Some(&Some(false))
                 {
-                    tracing::debug!(%to, "the preferred node does not lead: its disk is full");
+                    tracing::debug!(%to, "not transferring leadership to the preferred node: its disk is full");
                     self.with(|now| now.note_full(to));
                     continue;
                 }
@@ -215,13 +217,15 @@ impl Preferences {
                     Answer::Done(_) => {
                         tracing::info!(%to, "leadership was handed to the preferred node")
                     }
-                    answer => tracing::info!(%to, ?answer, "the preferred node does not lead"),
+                    answer => {
+                        tracing::info!(%to, ?answer, "leadership transfer to the preferred node failed")
+                    }
                 }
             }
         };
         endpoint.spawn(async move {
             tokio::select! {
-                () = looking => {}
+                () = checking => {}
                 // The endpoint of a host outlives its replicas.
                 () = async { while life.changed().await {} } => {}
             }
@@ -230,13 +234,13 @@ impl Preferences {
 }
 
 impl<A: Runnable> RunningNode<A> {
-    /// From now on, while this node leads and a voter of a higher weight has kept up with it for ten seconds, that
-    /// one is made the leader. Nodes that are not named have weight zero. Every node has to be given the same
-    /// weights. Another call replaces them, and an empty map ends it.
+    /// Sets leader preferences. While this node leads, it transfers leadership to a voter with a
+    /// higher weight that has kept up for ten seconds. Unlisted nodes have weight zero. Give every
+    /// node the same weights. Another call replaces them, and an empty map disables the preference.
     ///
-    /// Leadership only ever moves to a higher weight. When it comes back all the same, because that node fails again
-    /// and again, the next attempt waits twice as long, up to a quarter of an hour. Once leadership has stayed away for as long,
-    /// the wait is ten seconds again.
+    /// Leadership moves only to a higher weight. If it returns because that node keeps failing,
+    /// each further attempt waits twice as long, up to 15 minutes. After 15 minutes without
+    /// leading, the wait is ten seconds again.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -281,47 +285,49 @@ mod tests {
         }
     }
 
-    /// Looks until it hands over, at peers that are `behind`; how many looks that took.
-    fn looks(preference: &mut Preference, behind: u64) -> Option<u32> {
-        (1..=2 * STEADY_MAX).find(|look| {
-            let last = u64::from(*look) * 100;
+    /// Returns the number of checks until the transfer to node 3, which lags by `behind` entries.
+    fn checks(preference: &mut Preference, behind: u64) -> Option<u32> {
+        (1..=2 * STABLE_CHECKS_MAX).find(|check| {
+            let last = u64::from(*check) * 100;
             let peers = [peer(2, last), peer(3, last.saturating_sub(behind))];
-            preference.look(ME, Index(last), &peers) == Some(NodeId(3))
+            preference.check(ME, Index(last), &peers) == Some(NodeId(3))
         })
     }
 
-    /// A leader of Multi-Paxos writes no entry of its own: the groups of a new cluster were never spread over its nodes.
+    /// A Multi-Paxos leader appends no entry of its own, so the groups of a new cluster have empty
+    /// logs.
     #[test]
     fn a_group_whose_log_is_empty_gets_its_preferred_leader() {
         let mut preference = preferring(3);
-        let mut looks = (0..=STEADY).map(|_| preference.look(ME, Index::ZERO, &[peer(3, 0)]));
+        let mut checks =
+            (0..=STABLE_CHECKS).map(|_| preference.check(ME, Index::ZERO, &[peer(3, 0)]));
         assert_eq!(
-            looks.position(|to| to == Some(NodeId(3))),
-            Some(STEADY as usize)
+            checks.position(|to| to == Some(NodeId(3))),
+            Some(STABLE_CHECKS as usize)
         );
     }
 
-    /// A status after each second counted as two looks, and halved the quarter of an hour.
+    /// Rounding up would count a status per second as two checks, and halve the 15 minutes.
     #[test]
     fn a_follower_counts_a_look_for_each_second_of_its_wait_and_one_at_least() {
-        for (millis, looks) in [(100, 1), (1_010, 1), (60_500, 60)] {
+        for (millis, checks) in [(100, 1), (1_010, 1), (60_500, 60)] {
             let mut preference = Preference::default();
             preference.follows_for(Duration::from_millis(millis));
-            assert_eq!(preference.followed, looks, "{millis} ms");
+            assert_eq!(preference.followed, checks, "{millis} ms");
         }
     }
 
     #[test]
     fn a_preferred_node_leads_once_it_has_kept_up_for_a_while() {
-        // Under load no follower ever has the newest entry: that of the last look is enough.
-        assert_eq!(looks(&mut preferring(3), 50), Some(STEADY + 1));
-        assert_eq!(looks(&mut preferring(3), 500), None, "it is behind");
+        // Under load no follower ever has the newest entry. That of the previous check is enough.
+        assert_eq!(checks(&mut preferring(3), 50), Some(STABLE_CHECKS + 1));
+        assert_eq!(checks(&mut preferring(3), 500), None, "it is behind");
     }
 
     #[test]
     fn nobody_hands_over_to_an_equal_or_to_less() {
-        assert_eq!(looks(&mut preferring(1), 0), None);
-        assert_eq!(looks(&mut Preference::default(), 0), None);
+        assert_eq!(checks(&mut preferring(1), 0), None);
+        assert_eq!(checks(&mut Preference::default(), 0), None);
     }
 
     #[test]
@@ -329,26 +335,26 @@ mod tests {
         let mut preference = preferring(3);
         let mut waits = Vec::new();
         for _ in 0..9 {
-            waits.extend(looks(&mut preference, 0));
+            waits.extend(checks(&mut preference, 0));
             preference.follows();
         }
-        let expected = [10, 20, 40, 80, 160, 320, 640, 900, 900].map(|looks| looks + 1);
+        let expected = [10, 20, 40, 80, 160, 320, 640, 900, 900].map(|checks| checks + 1);
         assert_eq!(waits, expected);
     }
 
-    /// A node far from the clients led for a quarter of an hour after each outage, once there had been some in as many months.
+    /// Otherwise a few outages over months would delay every later transfer by 15 minutes.
     #[test]
     fn a_preferred_node_that_has_led_for_long_is_tried_as_soon_as_at_first() {
         let mut preference = preferring(3);
         for _ in 0..5 {
-            assert!(looks(&mut preference, 0).is_some());
+            assert!(checks(&mut preference, 0).is_some());
             preference.follows();
         }
-        (0..STEADY_MAX).for_each(|_| preference.follows());
-        assert_eq!(looks(&mut preference, 0), Some(STEADY + 1));
+        (0..STABLE_CHECKS_MAX).for_each(|_| preference.follows());
+        assert_eq!(checks(&mut preference, 0), Some(STABLE_CHECKS + 1));
     }
 
-    /// The best one was asked for ever, and a node far from the clients went on leading.
+    /// Otherwise the best node would be asked forever, while the least preferred one kept leading.
     #[test]
     fn the_next_preferred_node_is_tried_when_the_disk_of_the_best_is_full() {
         let mut preference = Preference {
@@ -356,8 +362,8 @@ mod tests {
             ..Preference::default()
         };
         let peers = [peer(2, 100), peer(3, 100)];
-        let tried = (0..=4 * STEADY).filter_map(|_| {
-            let to = preference.look(ME, Index(100), &peers)?;
+        let tried = (0..=4 * STABLE_CHECKS).filter_map(|_| {
+            let to = preference.check(ME, Index(100), &peers)?;
             preference.note_full(to);
             Some(to)
         });
@@ -365,28 +371,29 @@ mod tests {
     }
 
     #[test]
-    fn one_moment_without_a_connection_begins_the_wait_anew() {
+    fn a_brief_disconnect_restarts_the_wait() {
         let mut preference = preferring(3);
-        for look in 1..=STEADY + 5 {
-            let last = u64::from(look) * 100;
-            let connected = (look != STEADY).then(|| peer(3, last));
-            assert_eq!(preference.look(ME, Index(last), &connected), None);
+        for check in 1..=STABLE_CHECKS + 5 {
+            let last = u64::from(check) * 100;
+            let connected = (check != STABLE_CHECKS).then(|| peer(3, last));
+            assert_eq!(preference.check(ME, Index(last), &connected), None);
         }
     }
 
-    /// When the preferred node leads, if the leader has heard from it only at the looks that `hears` names.
+    /// The check at which leadership moves, if the preferred node is active only where `hears` is
+    /// true.
     fn handed_at(hears: impl Fn(u32) -> bool) -> Option<u32> {
         let mut preference = preferring(3);
-        (1..=5 * STEADY).find(|look| {
+        (1..=5 * STABLE_CHECKS).find(|check| {
             let mut preferred = peer(3, 100);
-            preferred.active = Some(hears(*look));
-            preference.look(ME, Index(100), &[preferred]).is_some()
+            preferred.active = Some(hears(*check));
+            preference.check(ME, Index(100), &[preferred]).is_some()
         })
     }
 
     #[test]
     fn a_node_that_is_heard_at_every_third_look_leads_and_one_that_hangs_does_not() {
-        assert_eq!(handed_at(|look| look % 3 == 0), Some(STEADY + 2));
+        assert_eq!(handed_at(|check| check % 3 == 0), Some(STABLE_CHECKS + 2));
         assert_eq!(handed_at(|_| false), None);
     }
 }

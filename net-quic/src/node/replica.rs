@@ -1,10 +1,10 @@
-//! A whole node of a replicated state machine.
+//! A complete node that runs a replicated state machine.
 
 use super::{
     Durability, GROUP, Joins, RunningNode, Settings, StartError, assembly::replica_service,
-    folder::Folder, session_limit, start_limited,
+    directory::DataDirectory, session_limit, start_limited,
 };
-use crate::transport::snapshots::Asks;
+use crate::transport::snapshots::LimitQuery;
 use consensus_core::{
     StateMachine,
     contract::replicated_log::{Event, Request},
@@ -14,34 +14,36 @@ use consensus_core::{
 use std::{ops::Deref, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// A protocol that agrees on a sequence.
+/// A protocol that implements the replicated log contract.
 pub trait LogProtocol: Runnable<Request = Request, Event = Event> {}
 
 impl<A: Runnable<Request = Request, Event = Event>> LogProtocol for A {}
 
-/// A node of a replicated state machine. Everything of [`RunningNode`], and how far its state is.
+/// A node of a replicated state machine. Dereferences to [`RunningNode`], and adds the state
+/// machine's progress.
 #[derive(Debug)]
 pub struct ReplicaNode<A: LogProtocol> {
     pub(crate) node: RunningNode<A>,
     pub(super) watch: ReplicaWatch,
 }
 
-/// How long a node that is ready otherwise waits for its connection to the leader: longer than between two attempts to connect.
-const MEETS_WITHIN: Duration = Duration::from_secs(5);
-/// How often it looks meanwhile.
-const MEETS_EVERY: Duration = Duration::from_millis(20);
+/// How long an otherwise ready node waits for a connection to the leader. Longer than the backoff
+/// between dial attempts.
+const LEADER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The polling interval during that wait.
+const LEADER_CONNECT_POLL: Duration = Duration::from_millis(20);
 
-/// What a message between nodes holds beside a command, at most.
-const BESIDE_A_COMMAND: usize = 64 << 10;
+/// An upper bound on the overhead of a peer message that carries one command.
+const MESSAGE_OVERHEAD_MAX: usize = 64 << 10;
 
-/// Opens the disk, binds the socket and starts a node around `machine`.
+/// Opens the disk, binds the socket and starts a node that replicates `machine`.
 ///
 /// Prefer [`ClusterDir::start`](crate::ClusterDir::start). Here, default settings and limits
 /// give a node that keeps nothing on disk, takes no snapshots, reloads no certificate, and delays
 /// its heartbeats while a command runs.
 ///
-/// A command has to fit into a message between nodes: longer ones than
-/// [`frame_bytes_max`](crate::Limits::frame_bytes_max) allows are refused, whatever `limits` says.
+/// A command has to fit into one message between nodes. Commands that exceed
+/// [`frame_bytes_max`](crate::Limits::frame_bytes_max) are rejected regardless of `limits`.
 ///
 /// # Errors
 /// [`StartError`].
@@ -53,32 +55,40 @@ pub async fn start_replica<A: LogProtocol, S: StateMachine + Send + 'static>(
     limits: Limits,
     machine: S,
 ) -> Result<ReplicaNode<A>, StartError> {
-    let limits = fitting(
+    let limits = fitted_limits(
         limits,
         settings.limits.frame_bytes_max,
         &settings.durability,
     );
-    let folder = Folder::of(&settings.durability, &settings.files);
+    let directory = DataDirectory::of(&settings.durability, &settings.files);
     let asks = match settings.joins {
-        Joins::Founds => Asks::Senders,
-        Joins::New | Joins::Again(_) => Asks::Everyone,
+        Joins::Founds => LimitQuery::Senders,
+        Joins::New | Joins::Again(_) => LimitQuery::Everyone,
     };
-    let begun = session_limit::begin(folder.clone(), Some(asks), settings.node, machine, limits);
-    let (replica, watch, begun) = begun.await?;
-    let announcer = begun.announcer();
-    let service = replica_service(replica, folder);
-    let node = start_limited(settings, begun.limit(), service).await?;
-    begun.settle(node.transfers.as_ref(), &watch);
+    let pending = session_limit::begin(
+        directory.clone(),
+        Some(asks),
+        settings.node,
+        machine,
+        limits,
+    );
+    let (replica, watch, pending) = pending.await?;
+    let announcer = pending.announcer();
+    let service = replica_service(replica, directory);
+    let node = start_limited(settings, pending.limit(), service).await?;
+    pending.settle(node.transfers.as_ref(), &watch);
     announcer.start(&node.endpoint, GROUP, &watch);
-    super::leaderless::log(node.inspected.watch.led());
+    super::leaderless::log(node.status_source.watch.led());
     Ok(ReplicaNode { node, watch })
 }
 
-/// `limits` that a node with such frames and such a disk can hold.
-pub(super) fn fitting(mut limits: Limits, frame: u32, durability: &Durability) -> Limits {
-    let most = (frame as usize).saturating_sub(BESIDE_A_COMMAND);
+/// Lowers `limits` to fit the frame size and the disk's capacity.
+pub(super) fn fitted_limits(mut limits: Limits, frame: u32, durability: &Durability) -> Limits {
+    let most = (frame as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
     if limits.command_bytes_max > most {
-        tracing::warn!("commands above {most} bytes are refused: a message has {frame} at most");
+        tracing::warn!(
+            "commands above {most} bytes are rejected, because the frame limit is {frame} bytes"
+        );
         limits.command_bytes_max = most;
     }
     limits.snapshot_bytes = durability.snapshot_bytes(limits.snapshot_bytes);
@@ -94,32 +104,34 @@ impl<A: LogProtocol> Deref for ReplicaNode<A> {
 }
 
 impl<A: LogProtocol> ReplicaNode<A> {
-    /// How far it has come, and who leads.
+    /// The replica's progress and the current leader.
     #[must_use]
     pub fn progress(&self) -> Progress {
         self.watch.progress()
     }
 
-    /// The same, for code that outlives the node.
+    /// A handle to the progress that can outlive the node.
     #[must_use]
     pub const fn watch(&self) -> &ReplicaWatch {
         &self.watch
     }
 
-    /// Every change of leadership from now on; the first is what holds now.
+    /// Subscribes to leadership changes. The first item is the current state.
     #[must_use]
     pub fn leaderships(&self) -> Leaderships {
         self.watch.leaderships()
     }
 
-    /// Waits until the group serves and this node has everything that was committed when this was called. In a rolling
-    /// upgrade the next node may be stopped then. None when the node ends before.
+    /// Waits until the group is available and this node has everything that was committed at the
+    /// time of the call. In a rolling upgrade, the next node may then be stopped. Returns `None` if
+    /// the node stops first.
     ///
-    /// A Multi-Paxos node that does not lead cannot ask how far that is: see [`ReplicaWatch::wait_until_ready`].
+    /// A Multi-Paxos follower cannot query the commit index: see
+    /// [`ReplicaWatch::wait_until_ready`].
     pub async fn wait_until_ready(&self) -> Option<Progress> {
         let ready = self.watch.wait_until_ready().await?;
-        // A Multi-Paxos node may have heard of the leader from a third one. If that one stopped now, the two could not form a
-        // quorum before they are connected.
+        // A Multi-Paxos node may have learned of the leader from a third node. If that node stopped
+        // now, this one and the leader could not form a quorum until they are connected.
         let meets = async {
             loop {
                 let leader = self.progress().leadership.leader;
@@ -128,19 +140,19 @@ impl<A: LogProtocol> ReplicaNode<A> {
                 if leader.is_none_or(is_met) {
                     return;
                 }
-                sleep(MEETS_EVERY).await;
+                sleep(LEADER_CONNECT_POLL).await;
             }
         };
-        // Some links are down for good.
-        let _ = timeout(MEETS_WITHIN, meets).await;
+        // The link may be down permanently.
+        let _ = timeout(LEADER_CONNECT_TIMEOUT, meets).await;
         Some(ready)
     }
 
-    /// Waits until the node stops by itself, which it does only when something breaks. It can be started again then: its
-    /// folder and its address are free.
+    /// Waits until the node stops by itself, which happens only on a failure. It can then be
+    /// restarted: its directory and address have been released.
     ///
     /// # Errors
-    /// What broke.
+    /// The failure that stopped the node.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
         self.node.wait().await
     }
@@ -148,7 +160,7 @@ impl<A: LogProtocol> ReplicaNode<A> {
     /// See [`RunningNode::shutdown`].
     ///
     /// # Errors
-    /// What broke before or while shutting down.
+    /// Any failure before or during shutdown.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         self.node.shutdown().await
     }

@@ -1,19 +1,21 @@
-//! The number of sessions with which a group began, kept in the file `sessions` of a node's data folder.
+//! Persists a group's original session limit in the file `sessions` of the data directory.
 //!
-//! The log alone decides which session expires. A node that reads it again under a lower limit would let sessions expire
-//! that had lived, and refuse commands that were carried out and acknowledged. Snapshots have the limit in them; before the
-//! first one, only this file does. A node that joins, or starts for the first time when the others have begun, has no file yet, and
-//! asks them: see [`SessionLimit`]. Once a replica has settled on a limit, that is compared with its
-//! peers' limits like any other setting.
+//! Session expiry must be a function of the log alone. A node that replayed its log under a lower
+//! limit would expire sessions that had survived, and reject commands that were applied and
+//! acknowledged. Snapshots contain the limit; before the first snapshot, only this file does.
+//!
+//! A node that joins, or first starts after the others, has no file yet and asks its peers: see
+//! [`SessionLimit`]. Once a replica's limit is final, it is compared with its peers' like any other
+//! cluster setting.
 
 use super::{
     StartError,
-    durability::waiting,
-    folder::{Folder, replace_file},
+    directory::{DataDirectory, replace_file},
+    durability::run_blocking,
 };
 use crate::{
     Endpoint,
-    transport::snapshots::{Asks, SessionLimit, SnapshotTransfers, blocking},
+    transport::snapshots::{LimitQuery, SessionLimit, SnapshotTransfers, blocking},
 };
 use consensus_core::{
     GroupId, Index, NodeId, StateMachine,
@@ -31,13 +33,13 @@ use tokio::time::sleep;
 
 const FILE: &str = "sessions";
 const FILE_NEW: &str = "sessions.new";
-/// Two numbers.
+/// The file holds only two numbers.
 const FILE_MAX: u64 = 64;
 
-/// Before it is written again, when the system has refused.
+/// The delay before retrying a failed write.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The number stands there twice, so that damage is seen.
+/// The number is written twice to detect corruption.
 fn text(sessions_max: usize) -> String {
     format!("{sessions_max} {sessions_max}\n")
 }
@@ -47,101 +49,102 @@ fn parse(bytes: &[u8]) -> Option<usize> {
     (first == again).then(|| first.parse().ok())?
 }
 
-/// Where a data folder has it.
+/// The path of the file in the data directory `dir`.
 pub(crate) fn file(dir: &Path) -> PathBuf {
     dir.join(FILE)
 }
 
-/// The number in a data folder; none where it was never written.
+/// Reads the limit from a data directory. Returns `None` if it was never written.
 ///
 /// # Errors
-/// When it is damaged, or the system refuses.
+/// If the file is corrupt, or on an I/O error.
 pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> io::Result<Option<usize>> {
     let bytes = match files.read(&file(dir), FILE_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
         read => read?,
     };
-    let damaged = "it is damaged. It says twice how many sessions the group began with, such as `100000 100000`, and is the \
-                   same at every node: copy it from another one";
+    let damaged = "it is damaged. It holds the group's session limit twice, such as `100000 100000`, and is the \
+     same on every node: copy it from another one";
     let known = parse(&bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))?;
     Ok(Some(known))
 }
 
-/// Writes it down.
+/// Durably writes the limit.
 ///
 /// # Errors
-/// When the system refuses.
+/// On an I/O error.
 pub(crate) fn write(files: &dyn FileSystem, dir: &Path, sessions_max: usize) -> io::Result<()> {
     replace_file(files, dir, (FILE, FILE_NEW), text(sessions_max).as_bytes())
 }
 
-/// What a replica starts with.
-pub(super) struct Begun {
+/// A starting replica's session limit, which may still have to be learned and persisted.
+pub(super) struct PendingLimit {
     limits: Limits,
-    /// The service has it once there is one.
+    /// Shared with the service.
     limit: Arc<SessionLimit>,
-    asks: Option<Asks>,
-    /// Where the limit is to be kept, and is not yet.
-    unkept: Option<Folder>,
+    asks: Option<LimitQuery>,
+    /// The directory to write the limit to, if it has no file yet.
+    unsaved_in: Option<DataDirectory>,
 }
 
-/// Makes the service of a node whose group keeps its data in `folder`, if anywhere. Without records it `asks` others for the
-/// limit, or goes on with its own.
+/// Creates a replica's service with the limit stored in `directory`, if any. A replica without records
+/// asks the peers given by `asks` for the limit; with `None` it uses its own.
 ///
 /// # Errors
-/// When the folder has a limit of sessions that cannot be read.
+/// If the stored limit cannot be read.
 pub(super) async fn begin<S: StateMachine + 'static>(
-    folder: Option<Folder>,
-    asks: Option<Asks>,
+    directory: Option<DataDirectory>,
+    asks: Option<LimitQuery>,
     node: NodeId,
     machine: S,
     mut limits: Limits,
-) -> Result<(Replica<S>, ReplicaWatch, Begun), StartError> {
-    let mut unkept = None;
-    if let Some(folder) = folder {
-        let read = waiting(move || match read(&*folder.files, &folder.dir) {
-            Ok(known) => Ok((known, folder)),
+) -> Result<(Replica<S>, ReplicaWatch, PendingLimit), StartError> {
+    let mut unsaved_in = None;
+    if let Some(directory) = directory {
+        let read = run_blocking(move || match read(&*directory.files, &directory.dir) {
+            Ok(known) => Ok((known, directory)),
             Err(source) => Err(StartError::Log(OpenError::Io {
                 operation: "read",
-                file: file(&folder.dir),
+                file: file(&directory.dir),
                 source,
             })),
         });
-        let (known, folder) = read.await?;
+        let (known, directory) = read.await?;
         if let Some(sessions_max) = known {
-            limits.sessions_max = as_begun(sessions_max, limits.sessions_max);
+            limits.sessions_max = original_limit(sessions_max, limits.sessions_max);
         } else {
-            unkept = Some(folder);
+            unsaved_in = Some(directory);
         }
     }
     let (replica, watch) = Replica::new(node, machine, limits);
-    // A founder tells its own one to no node before the group has applied an entry under it.
-    let limit = SessionLimit::new(replica.sessions_max(), unkept.is_none());
+    // An initial member reports its limit to peers only after the group has applied an entry under
+    // it.
+    let limit = SessionLimit::new(replica.sessions_max(), unsaved_in.is_none());
     if asks.is_none() {
-        limit.go_on();
+        limit.accept_messages();
     }
-    let begun = Begun {
+    let pending = PendingLimit {
         limits,
         limit: Arc::new(limit),
         asks,
-        unkept,
+        unsaved_in,
     };
-    Ok((replica, watch, begun))
+    Ok((replica, watch, pending))
 }
 
-/// The limit with which the group began, with a warning if this node is `given` another.
-fn as_begun(sessions_max: usize, given: usize) -> usize {
+/// Returns the group's original limit, and warns if this node was `given` another.
+fn original_limit(sessions_max: usize, given: usize) -> usize {
     if sessions_max != given {
         tracing::warn!(
-            "`sessions_max` stays {sessions_max}, as the group began, and does not become {given}: acknowledged commands \
-             would be lost"
+            "`sessions_max` stays {sessions_max}, the group's original limit: changing it to \
+             {given} could lose acknowledged commands"
         );
     }
     sessions_max
 }
 
-impl Begun {
+impl PendingLimit {
     pub(super) fn limit(&self) -> Arc<SessionLimit> {
         Arc::clone(&self.limit)
     }
@@ -150,38 +153,41 @@ impl Begun {
         Announcer(self.limit())
     }
 
-    /// Learns the limit, if it is not known yet, and keeps it once the log has an entry. Until then a founder may be given
-    /// another limit.
+    /// Learns the limit if necessary, and persists it. A node's own limit is persisted only once an
+    /// entry has been applied; until then an initial member may restart with another.
     pub(super) fn settle(self, transfers: Option<&Arc<SnapshotTransfers>>, watch: &ReplicaWatch) {
         let Some(transfers) = transfers.map(Arc::clone) else {
             return;
         };
         transfers.tell_limit(self.limit());
-        let Some(folder) = self.unkept else { return };
+        let Some(directory) = self.unsaved_in else {
+            return;
+        };
         let (limit, given, watch) = (self.limit, self.limits.sessions_max, watch.clone());
         let asks = self.asks.filter(|_| !limit.is_open());
         let task = Arc::clone(&transfers);
         task.spawn(async move {
             let written = |sessions_max| {
-                let (transfers, folder) = (Arc::clone(&transfers), folder.clone());
-                move || transfers.write(|_| write(&*folder.files, &folder.dir, sessions_max))
+                let (transfers, directory) = (Arc::clone(&transfers), directory.clone());
+                move || transfers.write(|_| write(&*directory.files, &directory.dir, sessions_max))
             };
             if let Some(asks) = asks {
                 let told = tokio::select! {
                     told = transfers.ask_limit(&limit, asks) => told,
-                    // The only founder of a group needs no messages.
+                    // The only member of a group makes progress without any peer.
                     _ = watch.wait_until_applied(Index(1)) => None,
                 };
                 if let Some(sessions_max) = told {
-                    // Before the first entry: after a crash the node could not tell any more that it has to ask.
-                    if keep(written(as_begun(sessions_max, given))).await {
+                    // Persist before the first entry arrives. After a crash, a node with records
+                    // would no longer know that it has to ask.
+                    if keep(written(original_limit(sessions_max, given))).await {
                         limit.learn(sessions_max);
                     }
                     return;
                 }
-                limit.go_on();
+                limit.accept_messages();
             }
-            // The service may have been restored from a snapshot, which has the group's.
+            // Read the limit only afterwards: a restored snapshot replaces it with the group's.
             if watch.wait_until_applied(Index(1)).await.is_none() {
                 return;
             }
@@ -204,8 +210,8 @@ impl Announcer {
             let applied = watch.wait_until_applied(Index(1));
             tokio::pin!(applied);
             if !limit.is_known() {
-                // A blank replica announces the limit that it goes on with. If that differs, the
-                // replica stays blank, and can be restarted with another one.
+                // A blank replica announces the limit that it proceeds with. If that differs from
+                // the group's, the replica stays blank and can be restarted with another.
                 tokio::select! {
                     () = limit.opened() => announce(),
                     applied = &mut applied => return applied.map_or((), |_| announce()),
@@ -219,7 +225,8 @@ impl Announcer {
     }
 }
 
-/// Has `write` write the limit down until it succeeds. False when the replica ends before: `write` returns none then.
+/// Retries `write` until it succeeds. Returns false if the replica stops first, which `write`
+/// signals with `None`.
 async fn keep(write: impl Fn() -> Option<io::Result<()>> + Clone + Send + 'static) -> bool {
     let mut is_reported = false;
     loop {
@@ -229,7 +236,8 @@ async fn keep(write: impl Fn() -> Option<io::Result<()>> + Clone + Send + 'stati
             Some(Err(error)) if !is_reported => {
                 is_reported = true;
                 tracing::warn!(
-                    "the limit of sessions cannot be kept, which is tried again; do not change it before: {error}"
+                    "cannot store the session limit, retrying; do not change `sessions_max` until \
+                     this succeeds: {error}"
                 );
             }
             Some(Err(_)) => {}
@@ -243,7 +251,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-    /// A node that joins takes no messages before, and would have another limit after its next start.
+    /// A joining node accepts no messages until then, because it could restart with another limit.
     #[tokio::test(start_paused = true)]
     async fn a_limit_that_the_disk_refuses_is_written_again() {
         let attempts = Arc::new(AtomicU32::new(0));

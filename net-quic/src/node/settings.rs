@@ -12,44 +12,45 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 
 /// The settings of a node.
 pub struct Settings<A: Runnable> {
-    /// The cluster; must be what `identity` names.
+    /// The cluster ID. Must match `identity`.
     pub cluster: ClusterId,
-    /// Which node; must be what `identity` names.
+    /// This node's ID. Must match `identity`.
     pub node: NodeId,
     /// Certificate, key and trusted authorities.
     pub identity: Identity,
-    /// The founders of the group and their addresses, this node included unless it [`joins`](Self::joins).
-    /// The founders stay the same at every later start of every node. The group's own log has the current
-    /// members, with their addresses as their contexts (see [`member`](crate::member));
-    /// [`RunningNode::set_addresses`](super::RunningNode::set_addresses) sets others.
+    /// The initial members and their addresses, including this node unless it
+    /// [`joins`](Self::joins). The node IDs must be the same at every start of every node. The
+    /// current members are in the group's log, with their addresses as contexts (see
+    /// [`member`](crate::member)).
+    /// [`RunningNode::set_addresses`](super::RunningNode::set_addresses) sets other addresses.
     pub members: BTreeMap<NodeId, SocketAddr>,
-    /// Whether the group has added this node later, rather than having been founded with it.
-    /// Default: it founded it.
+    /// How this node became a member. Default: it is an initial member.
     pub joins: Joins,
-    /// Where nodes are now: those besides the founders that a node may contact when it joins, or when it comes
-    /// back after the membership has changed; and members that have moved since the log recorded their
-    /// addresses. Default none: those with lower ids, which it has to dial, must be founders then.
+    /// Current addresses of further nodes: later members that this node needs in order to join or
+    /// to catch up with a changed membership, and members that have moved since the log recorded
+    /// their address. Default: empty, so any node that this one has to dial at first must be in
+    /// `members`.
     pub contacts: BTreeMap<NodeId, SocketAddr>,
-    /// Where to listen, if that is not this node's address among the members. Port 0 lets the
-    /// operating system choose.
+    /// The listen address, if it differs from this node's entry in `members`. Port 0 picks a free
+    /// port.
     pub listen: Option<SocketAddr>,
-    /// What survives a crash.
+    /// Whether and where the log is persisted.
     pub durability: Durability,
-    /// What the log is kept on: the operating system's files, unless a test wants some that fail.
+    /// The file system of the log. Tests can replace it to inject faults.
     pub files: Arc<dyn FileSystem>,
-    /// Options of the whole cluster.
+    /// Protocol options, shared by the whole cluster.
     pub protocol: A::Options,
-    /// Limits and options of the runtime. Its seed is replaced by a drawn one.
+    /// Runtime limits and options. The seed is replaced by a random one.
     pub runtime: runtime::Options,
-    /// Bounds of the network.
+    /// Transport limits.
     pub limits: Limits,
-    /// Emulated links, when wanted.
+    /// Network emulation, if any.
     pub link: Option<LinkControl>,
 }
 
 impl<A: Runnable> Settings<A> {
-    /// Defaults for everything that has one. Nothing survives a crash until `durability` says so:
-    /// the operator has to name a folder.
+    /// Creates settings with default values. The default is in-memory: set `durability` to a data
+    /// directory to survive a crash.
     #[must_use]
     pub fn new(
         cluster: ClusterId,

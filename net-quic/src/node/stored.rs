@@ -1,9 +1,9 @@
-//! What a start would say about the data folder of a node, without starting it.
+//! Offline checks of a data directory, which predict whether a node would start on it.
 
 use super::{
     GROUP, SNAPSHOTS, StartError,
-    folder::Folder,
-    founding::{Kept, Said},
+    directory::DataDirectory,
+    founding::{BootstrapFile, ExpectedBootstrap},
 };
 use consensus_core::{
     GroupId, Lsn, Members, NodeId, Wire as _,
@@ -18,7 +18,7 @@ use consensus_core::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The groups of which a log has records that were not released.
+/// The groups that have unreleased records in the log.
 fn logged(log: &Inspection) -> impl Iterator<Item = GroupId> {
     let mut lasts = BTreeMap::<GroupId, Lsn>::new();
     let mut released = BTreeMap::<GroupId, Lsn>::new();
@@ -34,24 +34,24 @@ fn logged(log: &Inspection) -> impl Iterator<Item = GroupId> {
     lasts.into_iter().filter(is_kept).map(|(group, _)| group)
 }
 
-fn folder(log: &Inspection) -> Folder {
-    Folder {
+fn directory(log: &Inspection) -> DataDirectory {
+    DataDirectory {
         files: Arc::new(RealFileSystem),
         dir: log.dir.clone(),
     }
 }
 
-/// The groups besides the first that have data in a node's folder. Those of which its log has records count also when nothing
-/// else is left of them, as in a copy without subfolders.
+/// The groups other than group 0 that have data in a node's directory. Log records alone are
+/// enough, as in a copy that omits the subdirectories.
 pub(crate) fn other_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
-    folder(log).others(logged(log))
+    directory(log).others(logged(log))
 }
 
-/// The groups that have data in a node's folder, which need not be running. A node without a [`Host`](super::Host) has group
-/// 0 alone.
+/// The groups that have data in a node's directory. The node need not be running. A node without a
+/// [`Host`](super::Host) has only group 0.
 ///
 /// # Errors
-/// When the folder cannot be read.
+/// If the directory cannot be read.
 pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
     let founding = Founding::read(&RealFileSystem, &log.dir)?;
     let was_started = founding.is_some_and(|founding| founding.protocol.is_some());
@@ -60,28 +60,29 @@ pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
     Ok(first.chain(other_groups(log)?).collect())
 }
 
-/// Whether replicas of `groups` could start on what the folder has of them. Changes nothing. For a node with one group it reads
-/// the log once more, and the snapshot on which that rests.
+/// Checks whether replicas of `groups` could start from this directory. Changes nothing. For group
+/// 0 it also rereads the log and the snapshot that the log is based on.
 ///
 /// # Errors
-/// What a start would say.
+/// The error that a start would return.
 pub fn check_stored<A: Runnable>(
     log: &Inspection,
     groups: impl IntoIterator<Item = GroupId>,
     founders: &Members,
     options: &A::Options,
 ) -> Result<(), StartError> {
-    let said = Said {
+    let expected = ExpectedBootstrap {
         protocol: A::NAME,
         founders: founders.clone(),
     };
     let written: Vec<_> = logged(log).collect();
     for group in groups {
         let is_written = written.contains(&group);
-        let kept = Kept::check(&folder(log).group(group), (group, is_written), &said)?;
+        let kept =
+            BootstrapFile::check(&directory(log).group(group), (group, is_written), &expected)?;
         let contradiction = kept.contradiction().filter(|_| is_written);
         contradiction.map_or(Ok(()), Err)?;
-        // Only a node with one group may have shards, whose number its records say.
+        // Only a single-group node can have shards, and only its records show their number.
         if group == GROUP {
             recover::<A>(log, founders, options)?;
         }

@@ -1,6 +1,6 @@
-//! Keeps time in the log: commands that say for how long the leader has led.
+//! Drives a replicated clock with commands that report how long the leader has led.
 
-use super::{LogProtocol, ReplicaNode, draw};
+use super::{LogProtocol, ReplicaNode, random_u64};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Epoch, NodeId, Sequence, Tick,
@@ -11,13 +11,14 @@ use std::{io, time::Duration};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 impl<A: LogProtocol> ReplicaNode<A> {
-    /// From now on, while this node leads, it appends a command at this interval that says for how long
-    /// it has led. `say` makes the command, for a state machine that keeps a
-    /// [`LogClock`](consensus_core::LogClock). Every node of the group has to do so. Costs a command
-    /// and a write each time, whether or not anything waits for it. Ends with the node.
+    /// While this node leads, appends a command at the interval `every` that reports how long it
+    /// has led. `say` encodes the command for a state machine that keeps a
+    /// [`LogClock`](consensus_core::LogClock). Call this on every node of the group. Each tick
+    /// costs a command and a write, even if nothing depends on it. The task stops with the node.
     ///
     /// # Errors
-    /// When `every` is zero, or the operating system gives no randomness: the clock is a client with a name of its own.
+    /// If `every` is zero, or the operating system provides no random numbers for the clock's
+    /// client ID.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -35,7 +36,7 @@ impl<A: LogProtocol> ReplicaNode<A> {
         let keeper = Timekeeper {
             node: self.id(),
             handle: self.handle().clone(),
-            client: ClientId(u128::from(draw()?) << 64 | u128::from(draw()?)),
+            client: ClientId(u128::from(random_u64()?) << 64 | u128::from(random_u64()?)),
             is_open: false,
             sequence: 0,
         };
@@ -48,7 +49,7 @@ struct Timekeeper {
     node: NodeId,
     handle: Handle,
     client: ClientId,
-    /// Its session, as far as it knows.
+    /// Whether the session is believed to be open.
     is_open: bool,
     sequence: u64,
 }
@@ -72,7 +73,8 @@ impl Timekeeper {
                     leads = is_mine.then(|| (now.epoch, Instant::now()));
                 }
                 _ = ticks.tick() => if let Some((epoch, since)) = leads {
-                    // Before the time is taken: a lease that is granted meanwhile counts from this tick.
+                    // Open the session before reading the clock, because a lease granted meanwhile
+                    // counts from this tick.
                     self.open().await;
                     let led = since.elapsed().as_millis() as u64;
                     self.tell(say(Tick { epoch, led })).await;
@@ -88,7 +90,7 @@ impl Timekeeper {
         }
     }
 
-    /// A lost command is made up for by the next: each has the whole time.
+    /// A lost tick needs no retry, because each one carries the total time.
     async fn tell(&mut self, command: Bytes) {
         self.sequence += 1;
         let told = self

@@ -1,6 +1,7 @@
-//! Traces of single requests, for subscribers that ask for the target `consensus_request` at level `trace`.
+//! Traces individual requests for subscribers that enable the target `consensus_request` at level
+//! `trace`.
 //!
-//! While none does, a call costs one comparison more.
+//! When disabled, it costs one comparison per request.
 
 use consensus_core::{
     ClientId, GroupId, Sequence,
@@ -10,14 +11,14 @@ use consensus_core::{
 use tokio::time::Instant;
 use tracing::{Span, field::Empty};
 
-/// A client's call, from its arrival at this node to its answer.
-pub(super) struct Traced {
+/// The span of a client request, from its arrival at this node to its response.
+pub(super) struct RequestTrace {
     span: Span,
     began: Instant,
 }
 
-impl Traced {
-    /// None while no subscriber wants it.
+impl RequestTrace {
+    /// Returns `None` if the span is disabled.
     #[inline]
     pub(super) fn begin(
         group: GroupId,
@@ -41,8 +42,7 @@ impl Traced {
         })
     }
 
-    /// Adds what is known only now: the leader, and the last entry that the node has applied, which is the
-    /// request's own or a later one.
+    /// Records the leader and the applied index, which is that of the request or a later one.
     pub(super) fn end(self, watch: &Watch, answer: &Answer) {
         let leader = match answer {
             Answer::Refused(Refusal::NotLeader(elsewhere)) => *elsewhere,

@@ -110,12 +110,12 @@ impl ClusterCa {
         key: &Path,
         validity: Duration,
     ) -> Result<Name, NetError> {
-        let folder = certificate
+        let directory = certificate
             .parent()
             .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
         // Serialize concurrent renewals: the second must read the certificate that the first wrote.
-        let _locked = lock(folder);
+        let _locked = lock(directory);
         let old = identity::certificates(certificate)?;
         let old = old.first().ok_or(NameError::Unparsable)?;
         let name = Name::of(old)?;
@@ -139,11 +139,11 @@ impl ClusterCa {
         let valid_since = not_before_of(old)?;
         // Renewal preserves `not_before`, so only the directory's mtime shows when the certificate
         // was last renewed.
-        let changed = fs::metadata(folder).and_then(|folder| folder.modified());
+        let changed = fs::metadata(directory).and_then(|directory| directory.modified());
         let known = [
             (certificate, valid_since),
             (Path::new("ca.pem"), not_before_of(&self.certificate)?),
-            (folder, changed.unwrap_or(valid_since)),
+            (directory, changed.unwrap_or(valid_since)),
         ];
         let later = known
             .into_iter()
@@ -302,22 +302,22 @@ impl ClusterCa {
         &self.certificate
     }
 
-    /// Writes `ca.pem`, and `ca.key` with mode 0600, into `folder`.
+    /// Writes `ca.pem`, and `ca.key` with mode 0600, into `directory`.
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn save(&self, folder: &Path) -> Result<(), NetError> {
+    pub fn save(&self, directory: &Path) -> Result<(), NetError> {
         let text = identity::pem("CERTIFICATE", &self.certificate);
-        identity::write(&folder.join("ca.pem"), &text, 0o644)?;
-        self.save_key(folder)
+        identity::write(&directory.join("ca.pem"), &text, 0o644)?;
+        self.save_key(directory)
     }
 
-    fn save_key(&self, folder: &Path) -> Result<(), NetError> {
+    fn save_key(&self, directory: &Path) -> Result<(), NetError> {
         let text = identity::pem("PRIVATE KEY", self.key.serialized_der());
-        identity::write(&folder.join("ca.key"), &text, 0o600)
+        identity::write(&directory.join("ca.key"), &text, 0o600)
     }
 
-    /// Starts a CA rotation for the cluster of `folder/ca.pem`, after `ca.key` has leaked or been
+    /// Starts a CA rotation for the cluster of `directory/ca.pem`, after `ca.key` has leaked or been
     /// lost. Afterwards `ca.key` holds the new CA's key and `ca.pem` holds both CA certificates.
     /// Calling this again returns the same new CA, unless its `ca.key` is gone.
     ///
@@ -326,20 +326,20 @@ impl ClusterCa {
     ///
     /// 1. They trust both CAs in this `ca.pem`.
     /// 2. They use certificates that the new CA has [renewed](Self::renew).
-    /// 3. The old CA is removed by [saving](Self::save) the new one alone in `folder`.
+    /// 3. The old CA is removed by [saving](Self::save) the new one alone in `directory`.
     ///
     /// # Errors
     /// If `ca.pem` cannot be read or is not a cluster's CA certificate, if a file cannot be
     /// written, or if on a repeated call `ca.key` exists but cannot be read. The existing CA then
     /// stays in use.
-    pub fn replace(folder: &Path) -> Result<Self, NetError> {
-        let _locked = lock(folder);
-        let file = folder.join("ca.pem");
+    pub fn replace(directory: &Path) -> Result<Self, NetError> {
+        let _locked = lock(directory);
+        let file = directory.join("ca.pem");
         let mut trusted = identity::certificates(&file)?;
         // Fail if the key exists but is unreadable: it may belong to the new CA, which nodes
         // already trust.
-        if trusted.len() > 1 && pem_file::is_there(&folder.join("ca.key")) {
-            let present = Self::load(folder)?;
+        if trusted.len() > 1 && pem_file::is_there(&directory.join("ca.key")) {
+            let present = Self::load(directory)?;
             if trusted.last() == Some(&present.certificate) {
                 return Ok(present);
             }
@@ -350,7 +350,7 @@ impl ClusterCa {
         let blocks = trusted.iter().map(|one| identity::pem("CERTIFICATE", one));
         // Write the key last, so that the old CA stays usable if this is interrupted.
         identity::write(&file, &blocks.collect::<String>(), 0o644)?;
-        new.save_key(folder)?;
+        new.save_key(directory)?;
         Ok(new)
     }
 
@@ -358,8 +358,8 @@ impl ClusterCa {
     ///
     /// # Errors
     /// If a file cannot be read or has unexpected content, or the key is accessible to other users.
-    pub fn load(folder: &Path) -> Result<Self, NetError> {
-        let (file, key_file) = (folder.join("ca.pem"), folder.join("ca.key"));
+    pub fn load(directory: &Path) -> Result<Self, NetError> {
+        let (file, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
         let key = identity::private_key(&key_file)?;
         let key = KeyPair::try_from(&key).map_err(|_| NetError::Pem {
             file: key_file.clone(),
@@ -388,12 +388,12 @@ impl ClusterCa {
 ///
 /// Takes no lock if the file system lacks locking, or in a node's data directory, which the node
 /// keeps locked while it runs. Concurrent changes may then overwrite each other.
-fn lock(folder: &Path) -> Option<File> {
-    if folder.join("lock").exists() {
+fn lock(directory: &Path) -> Option<File> {
+    if directory.join("lock").exists() {
         return None;
     }
-    let folder = File::open(folder).ok()?;
-    folder.lock().ok().map(|()| folder)
+    let directory = File::open(directory).ok()?;
+    directory.lock().ok().map(|()| directory)
 }
 
 /// The certificate's `notBefore` time.

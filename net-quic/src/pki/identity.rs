@@ -346,7 +346,11 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
         .into_iter()
         .map(|(line, der)| match X509Certificate::from_der(&der) {
             Ok(([], _)) => Ok(der.into()),
-            _ => Err(pem_file::problem_at(file, line, "this is no certificate")),
+            _ => Err(pem_file::problem_at(
+                file,
+                line,
+                "this is not a certificate",
+            )),
         });
     checked.collect()
 }
@@ -377,8 +381,8 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetErro
         [] => Err(none()),
         [key] if key.is_encrypted => refuse(
             key.line,
-            "the private key is encrypted, and a node has nobody to ask for the password: write it \
-             without one, with `openssl pkey -in OLD -out NEW`, readable by its owner alone",
+            "the private key is encrypted, and a node cannot prompt for a password: decrypt it \
+             with `openssl pkey -in OLD -out NEW`, and make it readable only by its owner",
         ),
         [key] => match &key.label[..] {
             "PRIVATE KEY" => Ok(PrivatePkcs8KeyDer::from(key.der.clone()).into()),
@@ -386,7 +390,7 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetErro
             "RSA PRIVATE KEY" => Ok(PrivatePkcs1KeyDer::from(key.der.clone()).into()),
             _ => refuse(
                 key.line,
-                "the private key is in a form of its own: write it as `PRIVATE KEY` (PKCS#8)",
+                "the private key has an unsupported format: write it as `PRIVATE KEY` (PKCS#8)",
             ),
         },
         [_, second, ..] => refuse(second.line, "a second private key: which one is meant?"),
@@ -403,7 +407,8 @@ const fn is_exposed(mode: u32) -> bool {
 fn check_mode_preserved(found: u32) -> io::Result<()> {
     if is_exposed(found) {
         return Err(io::Error::other(format!(
-            "its file system does not keep access rights, and others could read it (mode {:o}): choose a folder on another",
+            "its file system does not support permissions, so others could read it (mode {:o}): \
+             choose a directory on another file system",
             found & 0o7777
         )));
     }

@@ -83,7 +83,7 @@ pub(crate) fn read(
     for (line, der) in pem_file::all(file, pem_file::LISTS, "list of revoked certificates")? {
         let der = CertificateRevocationListDer::from(der);
         let Ok(([], parsed)) = CertificateRevocationList::from_der(&der) else {
-            let problem = "this is no list of revoked certificates";
+            let problem = "this is not a list of revoked certificates";
             return Err(pem_file::problem_at(file, line, problem));
         };
         // The TLS library has its own, stricter parser.

@@ -103,10 +103,10 @@ impl<S: StateMachine> StateMachine for InitialState<S> {
     }
 }
 
-/// Writes the state to `folder` as a snapshot at the first log index.
+/// Writes the state to `directory` as a snapshot at the first log index.
 fn keep<A: LogProtocol, S: StateMachine + 'static>(
     state: S,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<Backup, RecoveryError> {
     let epoch = Epoch::of_term(1);
     let mut service = LogService::new(NodeId(1), InitialState(state), Limits::default());
@@ -130,7 +130,7 @@ fn keep<A: LogProtocol, S: StateMachine + 'static>(
         coming: Vec::new(),
         size: 0,
     };
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), folder, ClusterId::default())?;
+    let store = SnapshotStore::open(Arc::new(RealFileSystem), directory, ClusterId::default())?;
     let kept = store.keep(&manifest, service.frozen())?;
-    Ok(Backup::in_folder(folder, &kept)?)
+    Ok(Backup::in_folder(directory, &kept)?)
 }

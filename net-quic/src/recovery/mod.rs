@@ -13,7 +13,7 @@
 //! let backup = Backup::verify("monday.backup".as_ref())?;
 //! let cluster = recovery::restore::<A>(&backup, "restored".as_ref(), &addresses)?;
 //!
-//! // Or from the data folders of the nodes that are left:
+//! // Or from the data directories of the surviving nodes:
 //! let mut survivors = [Survivor::read::<A>("data-1".as_ref())?, Survivor::read::<A>("data-4".as_ref())?];
 //! Survivor::share_session_limit(&mut survivors);
 //! if let Some(best) = Survivor::best(&survivors) {
@@ -44,7 +44,7 @@ use consensus_core::{
     runtime::Runnable,
     storage::wal::OpenError,
 };
-use seed::Beginning;
+use seed::SeedData;
 use std::{
     io,
     net::SocketAddr,
@@ -57,10 +57,10 @@ use std::{
 #[non_exhaustive]
 pub enum RecoveryError {
     /// The new cluster's directory already exists.
-    #[error("{} exists: a new cluster needs a folder of its own", .0.display())]
+    #[error("{} exists: a new cluster needs a new directory", .0.display())]
     Exists(PathBuf),
     /// This protocol keeps no replicated log.
-    #[error("{0} keeps no replicated log: there is nothing that it could go on from")]
+    #[error("{0} keeps no replicated log, so there is nothing to recover from")]
     NoLog(&'static str),
     /// The new cluster's directory cannot be created.
     #[error(transparent)]
@@ -84,7 +84,8 @@ pub enum RecoveryError {
     /// The directory belongs to a node with several groups. A new cluster would recover only one of
     /// them.
     #[error(
-        "{} has data of {} more groups, and a new cluster would go on with one alone: restore each from its backup",
+        "{} has data of {} more groups, and a new cluster would recover only one: restore each \
+         from its backup",
         dir.display(),
         groups.len()
     )]
@@ -105,8 +106,8 @@ pub enum RecoveryError {
     /// The state has already applied entries of another log. It would mistake the new log's
     /// commands for ones that it has applied.
     #[error(
-        "the state has applied a log up to entry {0}, so it is no beginning of another: take a backup of its group, and found \
-         the new cluster with `restore`"
+        "the state has applied a log up to entry {0}, so it cannot seed a new log: take a backup \
+         of its group, and create the new cluster with `restore`"
     )]
     HasLog(Index),
     /// The snapshot is not self-contained, such as a checkpoint; see [`recover_with_state`].
@@ -125,7 +126,7 @@ pub enum RecoveryError {
         reason: String,
     },
     /// The caller cancelled the recovery; see [`restore_unless`].
-    #[error("stopped: no cluster was founded")]
+    #[error("stopped: no cluster was created")]
     Stopped,
     /// An I/O operation failed.
     #[error("{operation} {} failed: {source}", file.display())]
@@ -167,12 +168,12 @@ pub fn restore_unless<A: Runnable>(
     let mut manifest = backup.manifest().clone();
     manifest.epoch = A::own_epoch(manifest.epoch);
     let history = History::of_snapshot(manifest);
-    let beginning = Beginning {
+    let seed_data = SeedData {
         history,
         snapshot: Some(backup),
         sessions_max: None,
     };
-    found::<A>(stopped, beginning, dir, addresses)
+    found::<A>(stopped, seed_data, dir, addresses)
 }
 
 /// Creates a cluster of nodes at `addresses` from all of a survivor's entries, whether known to be
@@ -200,19 +201,19 @@ pub fn recover_unless<A: Runnable>(
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    found::<A>(stopped, survivor.beginning()?, dir, addresses)
+    found::<A>(stopped, survivor.seed_data()?, dir, addresses)
 }
 
 fn found<A: Runnable>(
     stopped: &AtomicBool,
-    mut beginning: Beginning<'_>,
+    mut seed_data: SeedData<'_>,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     if dir.exists() {
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
-    if let Some(snapshot) = beginning.snapshot
+    if let Some(snapshot) = seed_data.snapshot
         && !snapshot.manifest().id.is_self_contained()
     {
         return Err(RecoveryError::NeedsState(snapshot.file().to_owned()));
@@ -227,11 +228,11 @@ fn found<A: Runnable>(
         voters: nodes.clone().map(member).collect(),
         ..Membership::default()
     };
-    beginning.history = beginning.history.founded_by(&members);
+    seed_data.history = seed_data.history.founded_by(&members);
     let cluster = ClusterDir::at(dir, addresses);
     let is_new = cluster.create(|making| {
         for node in nodes {
-            seed::seed::<A>(stopped, &making.data(node), &members, &beginning)?;
+            seed::seed::<A>(stopped, &making.data(node), &members, &seed_data)?;
         }
         Ok::<_, RecoveryError>(())
     })?;

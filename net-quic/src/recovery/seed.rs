@@ -29,7 +29,7 @@ use std::{
 const BATCH: usize = 8 << 20;
 
 /// The initial state of a new cluster.
-pub(super) struct Beginning<'a> {
+pub(super) struct SeedData<'a> {
     pub(super) history: History,
     pub(super) snapshot: Option<&'a Backup>,
     /// The old group's initial session limit, if its nodes recorded it. A snapshot also contains
@@ -37,19 +37,19 @@ pub(super) struct Beginning<'a> {
     pub(super) sessions_max: Option<usize>,
 }
 
-/// Writes `beginning` into `data`, a formatted directory on which no node has run. Returns early
+/// Writes `seed_data` into `data`, a formatted directory on which no node has run. Returns early
 /// once `stopped` is true.
 pub(super) fn seed<A: Runnable>(
     stopped: &AtomicBool,
     data: &Path,
     members: &Membership,
-    beginning: &Beginning<'_>,
+    seed_data: &SeedData<'_>,
 ) -> Result<(), RecoveryError> {
-    let mut history = beginning.history.clone();
+    let mut history = seed_data.history.clone();
     let (identity, _) = wal::whose(data)?;
-    if let (Some(manifest), Some(backup)) = (&mut history.snapshot, beginning.snapshot) {
-        let folder = data.join(crate::node::SNAPSHOTS);
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &folder, identity.cluster)?;
+    if let (Some(manifest), Some(backup)) = (&mut history.snapshot, seed_data.snapshot) {
+        let directory = data.join(crate::node::SNAPSHOTS);
+        let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory, identity.cluster)?;
         let mut damage = None::<SnapshotError>;
         let chunks = backup.chunks()?;
         let chunks = chunks.take_while(|_| !stopped.load(Relaxed));
@@ -67,9 +67,9 @@ pub(super) fn seed<A: Runnable>(
     let records = A::founded_on(&history).ok_or(RecoveryError::NoLog(A::NAME))?;
     write::<A>(data, identity, &records)?;
     let files = RealFileSystem;
-    if let Some(sessions_max) = beginning.sessions_max {
+    if let Some(sessions_max) = seed_data.sessions_max {
         let written = session_limit::write(&files, data, sessions_max);
-        written.map_err(failed("writing the limit of sessions into", data))?;
+        written.map_err(failed("writing the session limit into", data))?;
     }
     let marked = crate::node::disk_state::mark_unstarted(&files, data);
     marked.map_err(failed("marking as new", data))?;
@@ -79,7 +79,7 @@ pub(super) fn seed<A: Runnable>(
     founding.founders = Founders::Nodes(founders.collect());
     founding
         .write(&files, data)
-        .map_err(failed("writing the founders into", data))
+        .map_err(failed("writing the initial members into", data))
 }
 
 fn write<A: Runnable>(

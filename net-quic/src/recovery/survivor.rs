@@ -1,6 +1,6 @@
 //! Reads a surviving node of a cluster that has lost its quorum.
 
-use super::{RecoveryError, failed, seed::Beginning};
+use super::{RecoveryError, failed, seed::SeedData};
 use crate::{
     backup::Backup,
     node::{GROUP, SNAPSHOTS, other_groups, session_limit},
@@ -72,8 +72,8 @@ impl Survivor {
             .then(|| or_lock_read_only(&lock, RealFileSystem.lock(&lock)));
         let locked = locked.transpose().map_err(failed("locking", &lock))?;
         // A running node also locks the directory itself, in case the file is missing.
-        let folder = RealFileSystem.lock_dir(dir).ok();
-        let held = [locked.flatten(), folder];
+        let directory = RealFileSystem.lock_dir(dir).ok();
+        let held = [locked.flatten(), directory];
         if held.iter().any(|locked| matches!(locked, Some(None))) {
             let dir = dir.to_owned();
             return Err(OpenError::Locked { dir }.into());
@@ -249,7 +249,7 @@ impl Survivor {
     ///
     /// # Errors
     /// If the session limit is unknown because its file is corrupt and there is no snapshot.
-    pub(super) fn beginning(&self) -> Result<Beginning<'_>, RecoveryError> {
+    pub(super) fn seed_data(&self) -> Result<SeedData<'_>, RecoveryError> {
         let sessions_max = match &self.sessions_max {
             Ok(sessions_max) => *sessions_max,
             // The snapshot also contains the limit.
@@ -259,7 +259,7 @@ impl Survivor {
                 return Err(failed("reading", &file)(io::Error::other(why.clone())));
             }
         };
-        Ok(Beginning {
+        Ok(SeedData {
             history: self.history.clone(),
             snapshot: self.snapshot.as_ref(),
             sessions_max,
@@ -373,7 +373,7 @@ mod tests {
             sessions_max: Err("it is damaged".to_owned()),
             ..survivor(1, 100, 1, 100)
         };
-        let refused = damaged().beginning().map(|_| ()).unwrap_err().to_string();
+        let refused = damaged().seed_data().map(|_| ()).unwrap_err().to_string();
         assert!(refused.contains("sessions") && refused.ends_with("it is damaged"));
         let knows = Survivor {
             sessions_max: Ok(Some(7)),
@@ -385,8 +385,8 @@ mod tests {
         };
         let mut survivors = [damaged(), knows, other];
         Survivor::share_session_limit(&mut survivors);
-        assert_eq!(survivors[0].beginning().unwrap().sessions_max, Some(7));
-        assert!(survivors[2].beginning().is_err(), "of another cluster");
+        assert_eq!(survivors[0].seed_data().unwrap().sessions_max, Some(7));
+        assert!(survivors[2].seed_data().is_err(), "of another cluster");
     }
 
     /// A failing disk should be mounted read-only before it is read.

@@ -2,7 +2,7 @@
 //! at a checkpoint, so the new cluster's initial snapshot is taken from that state.
 
 use super::{
-    RecoveryError, Survivor, existing::TempDirectory, failed, found, recover, seed::Beginning,
+    RecoveryError, Survivor, existing::TempDirectory, failed, found, recover, seed::SeedData,
 };
 use crate::{
     ClusterDir,
@@ -47,9 +47,9 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let mut beginning = survivor.beginning()?;
-    let checkpoint = beginning.snapshot.filter(|_| survivor.needs_state());
-    let (Some(checkpoint), Some(manifest)) = (checkpoint, beginning.history.snapshot.clone())
+    let mut seed_data = survivor.seed_data()?;
+    let checkpoint = seed_data.snapshot.filter(|_| survivor.needs_state());
+    let (Some(checkpoint), Some(manifest)) = (checkpoint, seed_data.history.snapshot.clone())
     else {
         return recover::<A>(survivor, dir, addresses);
     };
@@ -57,8 +57,8 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
     check_owner(survivor, &state)?;
-    let service = replay::<A, S>(survivor, state, checkpoint, &beginning.history)?;
-    let history = &mut beginning.history;
+    let service = replay::<A, S>(survivor, state, checkpoint, &seed_data.history)?;
+    let history = &mut seed_data.history;
     let index = service.applied();
     let last_run = history.runs.iter().rfind(|run| run.first() <= index);
     let manifest = Manifest {
@@ -79,11 +79,11 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
     history.runs = later.collect();
     history.committed = history.committed.max(index);
     history.snapshot = Some(manifest);
-    let beginning = Beginning {
+    let seed_data = SeedData {
         snapshot: Some(&snapshot),
-        ..beginning
+        ..seed_data
     };
-    found::<A>(&AtomicBool::new(false), beginning, dir, addresses)
+    found::<A>(&AtomicBool::new(false), seed_data, dir, addresses)
 }
 
 fn wrong_state(survivor: &Survivor, reason: String) -> RecoveryError {

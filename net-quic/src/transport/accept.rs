@@ -1,8 +1,8 @@
-//! Incoming connections: limited in number until they are authenticated.
+//! Accepts incoming connections, and limits their number until they are authenticated.
 
 use crate::pki::identity::Role;
 use crate::transport::close;
-use crate::transport::handshake::{self, Refused, Settled};
+use crate::transport::handshake::{self, Established, Refused};
 use crate::transport::probe;
 use crate::transport::quota::Quota;
 use crate::transport::server::Serve;
@@ -19,29 +19,29 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// One of a bounded number.
-pub(crate) struct Ticket {
+/// A slot in an endpoint-wide limit, released on drop.
+pub(crate) struct Slot {
     shared: Arc<Shared>,
     of: fn(&Shared) -> &AtomicUsize,
 }
 
-impl Ticket {
-    /// Takes one unless `most` are taken.
+impl Slot {
+    /// Takes a slot, unless `most` are in use.
     pub(crate) fn take(
         shared: &Arc<Shared>,
         of: fn(&Shared) -> &AtomicUsize,
         most: usize,
     ) -> Option<Self> {
         let count = of(shared).fetch_add(1, AcqRel);
-        let ticket = Self {
+        let slot = Self {
             shared: Arc::clone(shared),
             of,
         };
-        (count < most).then_some(ticket)
+        (count < most).then_some(slot)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for Slot {
     fn drop(&mut self) {
         (self.of)(&self.shared).fetch_sub(1, AcqRel);
         let is_closing = *self.shared.closing.borrow();
@@ -52,15 +52,15 @@ impl Drop for Ticket {
     }
 }
 
-/// One of a bounded number of its kind.
-struct Place<K: Ord> {
+/// A slot in a per-key limit, released on drop.
+struct KeyedSlot<K: Ord> {
     shared: Arc<Shared>,
     of: fn(&Shared) -> &Quota<K>,
     kind: K,
 }
 
-impl<K: Ord + Clone> Place<K> {
-    /// Admits one unless `most` of its kind are there.
+impl<K: Ord + Clone> KeyedSlot<K> {
+    /// Takes a slot, unless `most` are in use for the key `kind`.
     fn admit(
         shared: &Arc<Shared>,
         of: fn(&Shared) -> &Quota<K>,
@@ -82,7 +82,7 @@ impl<K: Ord + Clone> Place<K> {
     }
 }
 
-impl<K: Ord> Drop for Place<K> {
+impl<K: Ord> Drop for KeyedSlot<K> {
     fn drop(&mut self) {
         let quota = &(self.of)(&self.shared).0;
         let mut quota = quota.lock().unwrap_or_else(PoisonError::into_inner);
@@ -95,8 +95,8 @@ impl<K: Ord> Drop for Place<K> {
     }
 }
 
-/// The addresses that one client controls: an IPv4 address, or the IPv6 network of 64 bits that
-/// providers give.
+/// The key for per-address limits: an IPv4 address, or the /64 IPv6 network that one subscriber
+/// controls.
 fn origin(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -104,38 +104,45 @@ fn origin(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Listens until the socket is closed.
+/// Accepts connections until the socket is closed.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let limits = shared.limits.clone();
     while let Some(incoming) = shared.quinn.accept().await {
-        let under_way = shared.handshakes.load(std::sync::atomic::Ordering::Acquire);
+        let in_progress = shared.handshakes.load(std::sync::atomic::Ordering::Acquire);
         let is_known = incoming.remote_address_validated();
-        // A spoofed flood costs us a small packet each, and no state.
-        if !is_known && under_way >= limits.handshakes_unvalidated && incoming.may_retry() {
+        // Under load, send a stateless retry. A spoofed flood then costs one small packet each, and
+        // no state.
+        if !is_known && in_progress >= limits.handshakes_unvalidated && incoming.may_retry() {
             shared.stats.add(Counter::Retried, 1);
             let _ = incoming.retry();
             continue;
         }
-        let Some(ticket) = Ticket::take(&shared, |s| &s.handshakes, limits.handshakes) else {
+        let Some(slot) = Slot::take(&shared, |s| &s.handshakes, limits.handshakes) else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
             continue;
         };
-        // One address that keeps connecting cannot take all places.
+        // A single address must not be able to take all handshake slots.
         let from = origin(incoming.remote_address().ip());
         let most = limits.handshakes_from_one;
-        let Some(guest) = Place::admit(&shared, |s| &s.handshakes_by_address, from, most) else {
+        let Some(address_slot) =
+            KeyedSlot::admit(&shared, |s| &s.handshakes_by_address, from, most)
+        else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
             continue;
         };
-        shared.spawn(newcomer(Arc::clone(&shared), incoming, (ticket, guest)));
+        shared.spawn(handle_incoming(
+            Arc::clone(&shared),
+            incoming,
+            (slot, address_slot),
+        ));
     }
 }
 
-async fn newcomer(shared: Arc<Shared>, incoming: Incoming, place: (Ticket, Place<IpAddr>)) {
+async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, KeyedSlot<IpAddr>)) {
     let address = incoming.remote_address();
-    // Fails at once when no protocol is offered that we speak.
+    // Fails immediately if the remote end offers no supported ALPN protocol.
     let connecting = match incoming.accept() {
         Ok(connecting) => connecting,
         Err(error) => {
@@ -146,8 +153,8 @@ async fn newcomer(shared: Arc<Shared>, incoming: Incoming, place: (Ticket, Place
     };
     let connection = match timeout(shared.limits.handshake_deadline, connecting).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) if is_given_up(&error) => {
-            tracing::debug!(%address, "the other side gave the handshake up");
+        Ok(Err(error)) if is_abandoned(&error) => {
+            tracing::debug!(%address, "the remote end abandoned the handshake");
             return;
         }
         Ok(Err(error)) => {
@@ -168,12 +175,14 @@ async fn newcomer(shared: Arc<Shared>, incoming: Incoming, place: (Ticket, Place
     if protocol(&connection).as_deref() == Some(tls::PROBE) {
         return probe::respond(&shared, &connection);
     }
-    let settled = settle(&shared, &connection).await;
-    drop(place);
-    match settled {
-        Ok((settled, None)) => connection::run(&shared, connection, settled, false).await,
-        Ok((settled, Some(admitted))) => client(&shared, connection, settled, admitted).await,
-        // Logged where an operator can change it: see `admit_client`.
+    let established = establish(&shared, &connection).await;
+    drop(slot);
+    match established {
+        Ok((established, None)) => connection::run(&shared, connection, established, false).await,
+        Ok((established, Some(admitted))) => {
+            client(&shared, connection, established, admitted).await
+        }
+        // `admit_client` has already logged the cases that an operator can fix.
         Err(refused) if refused.counter == Counter::TurnedAway => {
             shared.stats.add(Counter::TurnedAway, 1);
             refused.tell(&connection);
@@ -182,14 +191,14 @@ async fn newcomer(shared: Arc<Shared>, incoming: Incoming, place: (Ticket, Place
     }
 }
 
-/// Whether the other side ended a handshake without finding fault. Of two attempts, at an address of IPv4 and one of IPv6, it
-/// drops the one that is slower.
-fn is_given_up(error: &ConnectionError) -> bool {
+/// Whether the remote end abandoned the handshake without an error. It does that to the slower of
+/// two parallel attempts, such as IPv4 and IPv6.
+fn is_abandoned(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close)
         if close.error_code == quinn_proto::TransportErrorCode::APPLICATION_ERROR)
 }
 
-/// Whether a handshake ended with TLS's alert for a revoked certificate.
+/// Whether a handshake failed with the TLS alert for a revoked certificate.
 fn is_revoked(error: &ConnectionError) -> bool {
     let alert = u8::from(rustls::AlertDescription::CertificateRevoked);
     matches!(error, ConnectionError::TransportError(error)
@@ -202,11 +211,11 @@ fn protocol(connection: &Connection) -> Option<Vec<u8>> {
     data.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// Settles a connection with a peer, or with a client that is admitted.
-async fn settle(
+/// Checks the certificate's role and exchanges hellos. For a client, also returns its admission.
+async fn establish(
     shared: &Arc<Shared>,
     connection: &Connection,
-) -> Result<(Settled, Option<AdmittedClient>), Refused> {
+) -> Result<(Established, Option<AdmittedClient>), Refused> {
     let is_peer = match protocol(connection).as_deref() {
         Some(tls::PEER) => true,
         Some(tls::CLIENT) => false,
@@ -246,56 +255,57 @@ async fn settle(
     handshake::accepted(connection, name, hello, &shared.limits, admit).await
 }
 
-/// A client that will be served.
+/// A client that has passed the connection limits.
 struct AdmittedClient {
     service: Arc<dyn Serve>,
-    places: (Ticket, Place<Vec<u8>>),
+    slots: (Slot, KeyedSlot<Vec<u8>>),
 }
 
 fn admit_client(shared: &Arc<Shared>, connection: &Connection) -> Result<AdmittedClient, Refused> {
     let turned_away = |why: &str| Refused::new(Counter::TurnedAway, why);
-    let places = places(shared, connection).map_err(|why| {
+    let slots = slots(shared, connection).map_err(|why| {
         let from = connection.remote_address().ip();
-        let told = format!("{why}: `Limits::clients` allows more, or `clients` in the node's file");
+        let told = format!("{why}: raise `Limits::clients`, or `clients` in the node's file");
         shared.stats.refuse(Counter::ClientsRefused, from, told);
         turned_away(why)
     })?;
     let service = shared.service();
     let service = service.ok_or_else(|| turned_away("not serving yet"))?;
-    Ok(AdmittedClient { service, places })
+    Ok(AdmittedClient { service, slots })
 }
 
-/// The places of this client, kept as long as it is connected. An error says why it is not served.
-fn places(
+/// Takes the slots that a client holds while it is connected, or returns the limit that was
+/// reached.
+fn slots(
     shared: &Arc<Shared>,
     connection: &Connection,
-) -> Result<(Ticket, Place<Vec<u8>>), &'static str> {
+) -> Result<(Slot, KeyedSlot<Vec<u8>>), &'static str> {
     let (most, of_one) = (shared.limits.clients, shared.limits.clients_of_one);
-    let ticket = Ticket::take(shared, |s| &s.clients, most).ok_or("too many clients")?;
+    let slot = Slot::take(shared, |s| &s.clients, most).ok_or("too many clients")?;
     let chain = handshake::chain(connection);
     let certificate = chain.first().map(|first| first.to_vec());
-    let member = Place::admit(
+    let member = KeyedSlot::admit(
         shared,
         |s| &s.clients_by_certificate,
         certificate.unwrap_or_default(),
         of_one,
     );
     let member = member.ok_or("too many clients with this certificate")?;
-    Ok((ticket, member))
+    Ok((slot, member))
 }
 
 async fn client(
     shared: &Arc<Shared>,
     connection: Connection,
-    settled: Settled,
-    AdmittedClient { service, places }: AdmittedClient,
+    established: Established,
+    AdmittedClient { service, slots }: AdmittedClient,
 ) {
     shared.stats.add(Counter::ClientsConnected, 1);
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
     let refused = service
-        .run(Arc::clone(shared), connection.clone(), settled)
+        .run(Arc::clone(shared), connection.clone(), established)
         .await;
-    drop(places);
+    drop(slots);
     match refused {
         Some(refused) => {
             refused.close(&connection, &shared.stats, connection.remote_address().ip())

@@ -1,4 +1,4 @@
-//! The address book: where each node is, by the operator and by the group's own log.
+//! The address book, which merges the nodes' configured addresses with those in the groups' logs.
 
 mod other_groups;
 
@@ -9,16 +9,17 @@ use consensus_core::{
     service::Group,
     sorted::{SortedMap, SortedSet},
 };
-use other_groups::{OtherGroups, Said};
+use other_groups::{MemberFact, OtherGroups};
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
-/// A member at `address`, for [`AddLearner`]: its context is how every node finds it.
+/// Creates a member for [`AddLearner`]. Its context holds `address`, from which all nodes learn
+/// where to dial it.
 ///
-/// The address is the one at which others reach the node: never `0.0.0.0` or `[::]`, nor port 0, which all
-/// nodes ignore. For a host name see [`member_at`].
+/// Other nodes must be able to reach the address: they ignore `0.0.0.0`, `[::]` and port 0. For a
+/// host name, see [`member_at`].
 ///
-/// `disk` is what [`init`](crate::node::init) gave; no other disk is then taken for this node. Zero:
-/// any.
+/// `disk` is the disk ID that [`init`](crate::node::init) returned. No other disk is then accepted
+/// for this node. Zero names no particular disk.
 ///
 /// [`AddLearner`]: consensus_core::contract::replicated_log::MemberChange::AddLearner
 #[must_use]
@@ -30,15 +31,14 @@ pub fn member(node: NodeId, disk: DiskId, address: SocketAddr) -> Member {
     }
 }
 
-/// Where a member's context says it is, by IP address. None when it says nothing, or something else; for
-/// host names see [`host_of`].
+/// The socket address in a member's context, if it holds one. For host names, see [`host_of`].
 #[must_use]
 pub fn address_of(member: &Member) -> Option<SocketAddr> {
     std::str::from_utf8(&member.context).ok()?.parse().ok()
 }
 
-/// The same as [`member`], with an address that may be a host name: a node that moves behind its name is
-/// found without a change of members.
+/// Like [`member`], but the address may be a host name. The node can then move without a membership
+/// change.
 #[must_use]
 pub fn member_at(node: NodeId, disk: DiskId, address: &HostAddress) -> Member {
     Member {
@@ -48,23 +48,23 @@ pub fn member_at(node: NodeId, disk: DiskId, address: &HostAddress) -> Member {
     }
 }
 
-/// Where a member's context says that others reach it, by IP address or by host name. None when it says
-/// nothing, or something that no node can be reached at.
+/// The IP address or host name in a member's context. `None` if the context holds no address that
+/// can be dialed.
 #[must_use]
 pub fn host_of(member: &Member) -> Option<HostAddress> {
     std::str::from_utf8(&member.context).ok()?.parse().ok()
 }
 
-/// One node that is to be reached.
+/// How to reach one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Whereabouts {
-    /// All that are known, the likeliest first; all are tried. None when only the node itself can connect.
+pub(crate) struct PeerLocation {
+    /// All known addresses, most likely first. Empty if the node has to dial this one.
     pub(crate) addresses: Vec<HostAddress>,
     /// The devices that groups list for the node. A host prefers them when two machines have its ID.
     pub(crate) devices: Vec<u64>,
 }
 
-impl Whereabouts {
+impl PeerLocation {
     fn add(&mut self, address: &HostAddress) {
         if !self.addresses.contains(address) {
             self.addresses.push(address.clone());
@@ -72,16 +72,16 @@ impl Whereabouts {
     }
 }
 
-/// Which addresses each node has, by the operator and by the group's log.
+/// The addresses of all nodes, from the configuration and from the groups' logs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AddressBook {
-    /// Set by the operator. A node without an address that could be reached is known all the same.
+    /// The configured nodes. A node without a usable address is still listed.
     told: BTreeMap<NodeId, Vec<HostAddress>>,
     group: Option<Arc<Group>>,
-    /// The group before the last change. A while after the change it becomes the same as `group`: until
-    /// then removed members have to be reached too, perhaps the leader among them.
+    /// The last committed membership before `group`. It catches up a while after a change. Until
+    /// then removed members stay connected, because one of them may be the leader.
     settled: Option<Arc<Group>>,
-    /// What the other groups of a host say about their members, where they say anything.
+    /// The members of a host's other groups, as far as their logs list addresses or disks.
     others: OtherGroups,
 }
 
@@ -100,8 +100,9 @@ impl AddressBook {
         }
     }
 
-    /// Sets the nodes that another group needs than the one that is followed by [`group`](Self::group). Founders, of
-    /// which a log says nothing but their numbers, have their addresses from the operator. Whether that changes the book.
+    /// Sets the members of a group other than [group 0](Self::group). Returns whether the book has
+    /// changed. Initial members are skipped: the log has only their IDs, and their addresses are
+    /// configured.
     pub(crate) fn other(
         &mut self,
         group: GroupId,
@@ -112,43 +113,45 @@ impl AddressBook {
         self.others.set(group, members.collect())
     }
 
-    /// A while has passed since the last change: if that is settled, removed members need no longer be reached.
+    /// Ends the grace period after a change. If the change is committed, removed members are
+    /// dropped.
     pub(crate) fn part(&mut self) {
         let settled = self.group.as_ref().filter(|group| group.is_settled);
         self.settled = settled.or(self.settled.as_ref()).cloned();
     }
 
-    /// The nodes that `me` has to reach. Addresses from the group's log go before those from the operator, and
-    /// all are tried: the log is behind when all members have moved, and an operator's file when one has.
-    /// Removed members are left out a while after the removal is certain, because a leader that was removed
-    /// still waits for answers. A node that is no member itself leaves none out: it may lag, and needs any node
-    /// that can send it what it lacks.
+    /// The nodes that `me` has to dial. Addresses from the log come before configured ones, and all
+    /// are tried, because either source may be stale.
     ///
-    /// What other groups need is added to that.
-    pub(crate) fn all(&self, me: NodeId) -> SortedMap<NodeId, Whereabouts> {
+    /// Removed members are dropped only a while after the removal commits, because a removed leader
+    /// still waits for replies. If `me` is not a member, no node is dropped: it may be lagging, and
+    /// needs any node that it can catch up from.
+    ///
+    /// The members of other groups are added to the result.
+    pub(crate) fn all(&self, me: NodeId) -> SortedMap<NodeId, PeerLocation> {
         let mut all = self.of_group(me);
-        for (node, said) in self.others.said() {
+        for (node, facts) in self.others.facts() {
             let known = all.entry(*node).or_default();
-            match said {
-                Said::At(host) => known.add(host),
-                Said::On(device) => known.devices.push(*device),
-                Said::Member => {}
+            match facts {
+                MemberFact::At(host) => known.add(host),
+                MemberFact::On(device) => known.devices.push(*device),
+                MemberFact::Member => {}
             }
         }
         all
     }
 
-    fn of_group(&self, me: NodeId) -> SortedMap<NodeId, Whereabouts> {
-        let mut all = SortedMap::<NodeId, Whereabouts>::new();
+    fn of_group(&self, me: NodeId) -> SortedMap<NodeId, PeerLocation> {
+        let mut all = SortedMap::<NodeId, PeerLocation>::new();
         let newest = self.group.iter().chain(&self.settled);
         for group in newest {
             let members = &group.members;
             let belonging = members.voters.iter().chain(&members.learners);
             for member in belonging.chain(&members.outgoing) {
                 let disk = Some(member.disk).filter(|disk| *disk != DiskId::default());
-                let known = all.entry(member.node).or_insert_with(|| Whereabouts {
+                let known = all.entry(member.node).or_insert_with(|| PeerLocation {
                     devices: disk.map(device).into_iter().collect(),
-                    ..Whereabouts::default()
+                    ..PeerLocation::default()
                 });
                 host_of(member).iter().for_each(|host| known.add(host));
             }
@@ -167,19 +170,19 @@ impl AddressBook {
         all
     }
 
-    /// The log entry of the newest membership.
+    /// The log index of the newest membership.
     pub(crate) fn index(&self) -> Index {
         let group = self.group.as_ref();
         group.map_or(Index::ZERO, |group| group.index)
     }
 
-    /// The addresses at which clients reach the members of all groups, or all nodes that the operator named if the
-    /// contract has no members.
+    /// The addresses to advertise to clients: those of all groups' members, or of all configured
+    /// nodes if the contract has no membership.
     pub(crate) fn for_clients(&self, me: NodeId) -> BTreeMap<NodeId, Vec<HostAddress>> {
         let all = self.all(me).into_iter();
         let group = self.group.as_ref();
         let is_member = |node| group.is_none_or(|group| group.member(node).is_some());
-        let others: SortedSet<_> = self.others.said().map(|(node, _)| *node).collect();
+        let others: SortedSet<_> = self.others.facts().map(|(node, _)| *node).collect();
         let members = all.filter(|(node, _)| is_member(*node) || others.contains(node));
         members.map(|(node, at)| (node, at.addresses)).collect()
     }
@@ -225,7 +228,7 @@ mod tests {
         }
     }
 
-    /// Its disk was lost, and one of its groups has taken it in again with another.
+    /// The node has lost its disk, and one of its groups has readmitted it with another.
     #[test]
     fn no_group_of_a_host_decides_for_the_others_with_which_disk_a_node_connects() {
         let four = |disk: u128| member(NodeId(4), DiskId(disk << 64), at(40));
@@ -235,7 +238,7 @@ mod tests {
         assert_eq!(all[&NodeId(4)].devices, [6, 7]);
     }
 
-    /// Each change of the book goes through all of its entries, and every node makes it.
+    /// Each change makes every node recompute all entries of the book.
     #[test]
     fn a_node_that_joins_all_groups_changes_the_book_once_and_makes_it_no_longer_than_one_group_does()
      {
@@ -243,13 +246,13 @@ mod tests {
             let mut book = AddressBook::default();
             let changes = (1..=groups).filter(|group| {
                 let members = (1..=4).map(|node| {
-                    // Each replica has an identity of its own.
+                    // Each replica has its own identity.
                     let identity = DiskId(u128::from(node) << 64 | u128::from(*group));
                     member(NodeId(node), identity, at(node))
                 });
                 book.other(GroupId(*group), members)
             });
-            (changes.count(), book.others.said().count())
+            (changes.count(), book.others.facts().count())
         };
         assert_eq!(joined(1000), joined(1));
     }

@@ -3,7 +3,7 @@
 
 use crate::transport::{
     close,
-    handshake::Settled,
+    handshake::Established,
     hello::{Admission, Hello},
     shared::Shared,
 };
@@ -13,17 +13,17 @@ use consensus_core::{
 };
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Why a connection ends whose hello is out of date.
+/// The close reason for a connection whose hello is out of date.
 const CLAIM_CHANGED: &[u8] = b"the first group has added this node";
 
-/// What the endpoint knows about the membership of its first group.
+/// This node's claim and rosters for group 0.
 #[derive(Debug)]
 pub(crate) struct Admissions(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
     disk: OwnDisk,
-    /// None until the protocol has started, and where the membership is fixed.
+    /// `None` until the protocol has started, and if the membership is fixed.
     rosters: Option<Arc<[Roster]>>,
     /// The protocol provides the rosters. Otherwise they are derived from its service's membership.
     are_from_protocol: bool,
@@ -57,7 +57,7 @@ impl Shared {
             .with_claim(&self.admissions.state().claim)
     }
 
-    /// Sets the disk of the first group's replica. A host learns it only when that replica starts.
+    /// Sets the disk of the replica of group 0. A host learns it only when that replica starts.
     pub(crate) fn set_own_disk(&self, disk: OwnDisk, rosters: Option<Arc<[Roster]>>) {
         self.update_admissions(|state| {
             (state.disk, state.are_from_protocol) = (disk, rosters.is_some());
@@ -65,12 +65,12 @@ impl Shared {
         });
     }
 
-    /// The protocol of the first group has new rosters.
+    /// Applies new rosters from the protocol of group 0.
     pub(crate) fn set_rosters(&self, rosters: Arc<[Roster]>) {
         self.update_admissions(|state| state.rosters = Some(rosters));
     }
 
-    /// The service of the first group reports a new membership.
+    /// Applies a new membership from the service of group 0, unless the protocol provides rosters.
     pub(crate) fn set_membership(&self, group: &Group) {
         self.update_admissions(|state| {
             if !state.are_from_protocol {
@@ -86,30 +86,30 @@ impl Shared {
         change(&mut state);
         state.claim = Claim::of(state.disk, state.rosters.as_deref().unwrap_or_default());
         drop(state);
-        // A claim travels only in the hello, so peers learn of another kind of claim by reconnecting.
+        // A claim is sent only in the hello, so peers learn of a new kind of claim by reconnecting.
         let reconnects = !self.is_current(before.admission());
         for peer in self.peer_table.all() {
             if let Some(connection) = peer.check_again(&self.admissions, self.accepted_disks()) {
                 connection.close(close::CLOSED, b"another disk is the member now");
             } else if reconnects && let Some(connection) = peer.disconnect() {
                 connection.close(close::CLOSED, CLAIM_CHANGED);
-                // The connection's own task takes it for one that was replaced, and reports nothing.
+                // The connection's task assumes that it was replaced, and does not report the loss.
                 self.unreachable(peer.node);
             }
         }
     }
 
-    /// Whether a hello that said `said` about this node's disk still says enough.
-    fn is_current(&self, said: Admission) -> bool {
+    /// Whether an earlier hello that claimed `sent_claim` is still adequate.
+    fn is_current(&self, sent_claim: Admission) -> bool {
         let disk = self.admissions.state().disk;
         // No log names an earlier disk of a new node, so its peers never need an index.
-        disk == OwnDisk::new_node(disk.id()) || said == self.hello().admission()
+        disk == OwnDisk::new_node(disk.id()) || sent_claim == self.hello().admission()
     }
 
-    /// Ends a connection whose handshake was in progress when the claim changed. Called after the
-    /// connection has become the peer's current one, where a later change finds it.
-    pub(crate) fn end_outdated(&self, connection: &quinn::Connection, settled: &Settled) {
-        if !self.is_current(settled.said) {
+    /// Closes a connection whose handshake was in progress when the claim changed. Call it after
+    /// the connection has become the peer's current one, so that any later change finds it.
+    pub(crate) fn end_outdated(&self, connection: &quinn::Connection, established: &Established) {
+        if !self.is_current(established.sent_claim) {
             connection.close(close::CLOSED, CLAIM_CHANGED);
         }
     }

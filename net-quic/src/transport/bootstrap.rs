@@ -18,7 +18,7 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// The wire version that brought the exchange of settings also brought the question for the disk.
+/// The wire version that introduced the settings exchange also introduced the disk query.
 const ASK_DISK_SINCE: u8 = SETTINGS_SINCE;
 
 /// Returns the disk with which a node bootstrapped a group of a host.
@@ -30,13 +30,13 @@ type Membership = watch::Receiver<Option<Arc<Group>>>;
 #[derive(Default)]
 pub(crate) struct Bootstrap {
     holds: Mutex<BTreeMap<GroupId, Arc<Hold>>>,
-    /// Whether `holds` has an entry. Saves messages and client requests the lock.
+    /// Whether `holds` is non-empty. Lets messages and client requests skip the lock.
     has_holds: AtomicBool,
     released: Notify,
     /// The first disk of each peer, once that is durable here. None on a node without a disk.
     recorded: Mutex<Option<BTreeMap<NodeId, DiskId>>>,
     group_disks: OnceLock<GroupDisks>,
-    /// Of the replicas that run here.
+    /// The memberships of the running replicas.
     memberships: Mutex<BTreeMap<GroupId, Membership>>,
 }
 
@@ -73,7 +73,7 @@ impl Bootstrap {
         hold
     }
 
-    /// Ends a hold, unless a later replica of the group has put its own in its place.
+    /// Releases a hold, unless a later replica of the group has replaced it with its own.
     pub(crate) fn release(&self, hold: &Arc<Hold>) {
         let mut holds = locked(&self.holds);
         let current = holds.get(&hold.group);
@@ -118,7 +118,7 @@ impl Bootstrap {
         }
     }
 
-    /// Answers peers from this membership until the replica is [forgotten](Self::forget).
+    /// Replies to disk queries from this membership until the replica is [forgotten](Self::forget).
     pub(super) fn follow(&self, group: GroupId, membership: Membership) {
         locked(&self.memberships).insert(group, membership);
     }

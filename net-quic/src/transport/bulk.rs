@@ -1,26 +1,31 @@
-//! Transfer of snapshots between nodes: a stream each, with a lower priority than everything else on the
-//! connection.
+//! Transfers snapshots between nodes. Each transfer has its own stream, with the lowest priority on
+//! the connection.
 //!
 //! ```text
 //! sender                             receiver
 //!   Offer { group, epoch, manifest } ─▶
 //!                                    ◀─ Go { offset }      or Have, or No { why }
-//!   the file's bytes from there on   ─▶
-//!                                    ◀─ At { bytes }       now and then
-//!                                    ◀─ Whole              verified, synced, under its own name
+//!   the file's bytes from `offset`   ─▶
+//!                                    ◀─ At { bytes }       periodically
+//!                                    ◀─ Whole              verified, synced and renamed
 //! ```
 //!
-//! A receiver that finds damage in what has arrived says No, and the sender verifies its own file.
+//! A receiver that detects corruption replies `No`, and the sender then verifies its own file.
 //!
-//! A node that joins asks `AskLimit { group }` on a stream of its own, and gets `Limit { sessions }`; see `snapshots::limit`. An
-//! older release answers No, as it does to every question that it does not know. So does a leader whose disk is full, with
-//! `AskRoom { group }`, and gets `Room { is_free }`; see `snapshots::room`. A node on a blank disk asks
-//! `AskDisk { group }`, and gets `Disk { first, of_group, listed }`; see `bootstrap`.
+//! The same kind of stream carries three one-shot queries. An older release replies `No` to a query
+//! that it does not know.
 //!
-//! What has arrived stays when a stream ends: an offer of the same snapshot resumes there, on whichever connection it
-//! comes. One copy at a time arrives at a node: another one under the same epoch is refused meanwhile, one under a
-//! later epoch takes its place, one under an older is refused. A sender reads a piece when the last has left, and no
-//! faster than its rate; a receiver writes a piece before it takes the next: neither ever holds more than a few.
+//! | sender | query | reply | see |
+//! |---|---|---|---|
+//! | a replica without records | `AskLimit` | `Limit` | `snapshots::limit` |
+//! | a leader with a full disk | `AskRoom` | `Room` | `snapshots::room` |
+//! | a node on a blank disk | `AskDisk` | `Disk` | `bootstrap` |
+//!
+//! Received bytes are kept when a stream breaks, so another offer of the same snapshot resumes on
+//! any connection. A replica receives one snapshot at a time: an offer with a later epoch preempts
+//! it, and other offers are rejected. Memory use is a few chunks on each side, because the sender
+//! is rate limited and reads a chunk only after sending the previous one, and the receiver writes
+//! each chunk before reading the next.
 
 mod receiver;
 
@@ -45,16 +50,17 @@ use std::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Streams of snapshots that a peer may have open at a time: one for each of a few groups, and those
-/// being replaced.
+/// The most transfer streams that a peer may have open: enough for a few groups, including streams
+/// that are being replaced.
 pub(crate) const STREAMS: u32 = 4;
-/// Bytes of a file read, sent and written at a time.
-const PIECE: usize = 256 << 10;
-/// An offer or an answer is no longer than this. An offer names all members, and those of changes under way.
+/// The chunk size for reading and sending a file.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The size limit of a control message. An offer lists all members, including those of pending
+/// changes.
 const MESSAGE_BYTES_MAX: u32 = 1 << 20;
-/// How often progress is reported while bytes move: well below any election timeout.
-const TELL: Duration = Duration::from_millis(20);
-/// Behind the queues, which have 1, 0 and -1.
+/// The interval between progress reports. Well below any election timeout.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
+/// Lower than the priorities of the message streams, which are 1, 0 and -1.
 const PRIORITY: i32 = -2;
 
 /// Messages between the two sides of a transfer, except for the file's bytes.
@@ -80,7 +86,7 @@ pub(crate) enum TransferMessage {
         group: GroupId,
     },
     Limit {
-        /// None while the node does not know it itself.
+        /// `None` if the node does not know the limit yet.
         sessions: Option<u64>,
     },
     AskRoom {
@@ -119,34 +125,36 @@ codec! {
     }
 }
 
-/// The refusal of a node that does not run the group.
+/// The rejection sent by a node that does not run the group. Peers compare this text, so it must
+/// not change.
 pub(crate) const NO_REPLICA: &str = "no such group keeps snapshots";
 
-/// Why a snapshot did not arrive.
+/// Why a transfer or query failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BulkError {
     #[error("the node is not connected")]
     NotConnected,
     #[error("the stream was lost: {0}")]
     Lost(String),
-    #[error("the receiver takes others first, for {0:?} by now")]
+    #[error("queued behind other transfers for {0:?}")]
     Queued(Duration),
-    #[error("nothing moved for {0:?}")]
+    #[error("no progress for {0:?}")]
     Stalled(Duration),
-    #[error("the receiver refuses it: {0}")]
+    #[error("the receiver rejected it: {0}")]
     Refused(String),
-    /// At the receiver, while bytes come.
+    /// The receiving replica stopped during the transfer.
     #[error("the replica has ended")]
     Ended,
-    /// It has all of it by then.
-    #[error("the receiver refuses what has arrived: {0}")]
+    /// The receiver rejected the snapshot after all bytes had been sent.
+    #[error("the receiver rejected the complete snapshot: {0}")]
     RefusedWhole(String),
     #[error(
-        "what has arrived is damaged at byte {offset} ({what}), so the sender verifies its file"
+        "the received snapshot is damaged at byte {offset} ({what}), so the sender verifies its \
+         file"
     )]
     ArrivedDamaged { offset: u64, what: &'static str },
-    #[error("the other side says `{0}`, which makes no sense there")]
-    Nonsense(&'static str),
+    #[error("unexpected message from the peer: `{0}`")]
+    Unexpected(&'static str),
     #[error(transparent)]
     File(#[from] SnapshotError),
 }
@@ -155,11 +163,11 @@ fn lost(error: impl ToString) -> BulkError {
     BulkError::Lost(error.to_string())
 }
 
-fn nonsense(message: Option<&TransferMessage>) -> BulkError {
-    BulkError::Nonsense(message.map_or("nothing", Wire::kind))
+fn unexpected(message: Option<&TransferMessage>) -> BulkError {
+    BulkError::Unexpected(message.map_or("nothing", Wire::kind))
 }
 
-pub(crate) async fn say(
+pub(crate) async fn write_message(
     stream: &mut SendStream,
     message: &TransferMessage,
 ) -> Result<(), BulkError> {
@@ -170,7 +178,7 @@ pub(crate) async fn say(
     stream.write_all(&bytes).await.map_err(lost)
 }
 
-async fn hear(
+async fn read_message(
     frames: &mut Frames,
     deadline: Duration,
 ) -> Result<Option<TransferMessage>, BulkError> {
@@ -182,7 +190,7 @@ async fn hear(
     TransferMessage::decode(frame).map(Some).map_err(lost)
 }
 
-/// Asks a node one question.
+/// Sends one query on a new stream, and returns the reply.
 pub(crate) async fn ask(
     connection: &Connection,
     question: &TransferMessage,
@@ -191,25 +199,26 @@ pub(crate) async fn ask(
     let opened = timeout(deadline, connection.open_bi()).await;
     let opened = opened.map_err(|_| BulkError::Queued(deadline))?;
     let (mut stream, answers) = opened.map_err(lost)?;
-    say(&mut stream, question).await?;
+    write_message(&mut stream, question).await?;
     let mut answers = Frames::new(answers, MESSAGE_BYTES_MAX, deadline);
-    match hear(&mut answers, deadline).await? {
+    match read_message(&mut answers, deadline).await? {
         Some(TransferMessage::No { why }) => Err(BulkError::Refused(why)),
         Some(answer) => Ok(answer),
-        None => Err(nonsense(None)),
+        None => Err(unexpected(None)),
     }
 }
 
-/// A connection is replaced by another now and then, and links break. For so long the file that was being sent stays, and a
-/// leader offers no newer one.
-const BACK_WITHIN: Duration = Duration::from_secs(600);
-/// Between two looks for a connection, at most.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long an interrupted transfer waits for a new connection. Meanwhile its file is retained, and
+/// the leader offers no newer snapshot.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
+/// The longest pause between attempts to resume.
+const RESUME_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Sends a snapshot to `to` and reports the progress. Goes on over the next connection when one is lost on the way.
+/// Sends a snapshot to `to` and reports progress. If the connection is lost, resumes on the next
+/// one.
 ///
-/// The leader may have a newer snapshot by then. If it offered that one instead, a large state would never arrive on a
-/// link on which it takes longer than from one loss to the next.
+/// It resumes even if the leader has a newer snapshot by then. Otherwise a large state would never
+/// arrive over a link that breaks more often than a transfer takes.
 pub(crate) async fn send(
     shared: &Shared,
     transfers: &SnapshotTransfers,
@@ -217,10 +226,10 @@ pub(crate) async fn send(
     epoch: Epoch,
     manifest: &Manifest,
 ) -> Result<(), BulkError> {
-    // While it is open, the file stays.
+    // The file is not deleted while it is open.
     let (store, id) = (Arc::clone(&transfers.store), manifest.id);
     let file = blocking(move || store.outgoing(id)).await?;
-    // A state that has taken the place of a damaged one may have another size than the protocol knows.
+    // A snapshot that replaced a corrupt one may differ in size from the protocol's manifest.
     let manifest = &Manifest {
         size: file.size(),
         ..manifest.clone()
@@ -238,14 +247,14 @@ pub(crate) async fn send(
         }
         let since = *gone.get_or_insert_with(Instant::now);
         let gone_for = since.elapsed();
-        if moved == 0 || gone_for > BACK_WITHIN {
+        if moved == 0 || gone_for > RESUME_TIMEOUT {
             return sent;
         }
-        sleep((gone_for / 8).clamp(TELL, LOOK_EVERY)).await;
+        sleep((gone_for / 8).clamp(PROGRESS_INTERVAL, RESUME_PAUSE_MAX)).await;
     }
 }
 
-/// One attempt.
+/// Makes one attempt to send the snapshot.
 async fn offer(
     shared: &Shared,
     transfers: &SnapshotTransfers,
@@ -257,8 +266,8 @@ async fn offer(
     let peer = shared.peer_table.find(to).ok_or(BulkError::NotConnected)?;
     let connection = peer.connection().ok_or(BulkError::NotConnected)?;
     let deadline = shared.limits.frame_deadline;
-    // Waits while the peer takes as many from other groups as it allows. The protocol hears of a long wait, for it may have a
-    // newer snapshot by its turn.
+    // This waits while other groups use all of the peer's streams. Report a long wait to the
+    // protocol, which may have a newer snapshot by then.
     let opened = timeout(deadline, connection.open_bi()).await;
     let opened = opened.map_err(|_| BulkError::Queued(deadline))?;
     let (mut stream, answers) = opened.map_err(lost)?;
@@ -268,10 +277,11 @@ async fn offer(
         epoch,
         manifest: manifest.clone(),
     };
-    say(&mut stream, &offer).await?;
+    write_message(&mut stream, &offer).await?;
     let mut answers = Frames::new(answers, MESSAGE_BYTES_MAX, deadline);
-    let answer = match hear(&mut answers, deadline).await {
-        // The connection was lost on which it came. The receiver still writes or verifies that, and answers after it.
+    let answer = match read_message(&mut answers, deadline).await {
+        // The receiver is still writing or verifying the bytes from the lost connection, and
+        // replies only afterwards.
         Err(BulkError::Stalled(waited)) if transfers.moved(to, manifest.id) > 0 => {
             return Err(BulkError::Queued(waited));
         }
@@ -281,7 +291,7 @@ async fn offer(
         Some(TransferMessage::Go { offset }) => offset,
         Some(TransferMessage::Have) => return Ok(()),
         Some(TransferMessage::No { why }) => return Err(BulkError::Refused(why)),
-        other => return Err(nonsense(other.as_ref())),
+        other => return Err(unexpected(other.as_ref())),
     };
     let sent = AtomicU64::new(offset);
     let writing = write(shared, stream, file, &sent);
@@ -295,7 +305,7 @@ async fn offer(
     }
 }
 
-/// The file's bytes from `sent` on, no faster than the rate.
+/// Sends the file from offset `sent`, within the rate limit.
 async fn write(
     shared: &Shared,
     mut stream: SendStream,
@@ -304,8 +314,9 @@ async fn write(
 ) -> Result<(), BulkError> {
     let (mut due, mut at) = (Instant::now(), sent.load(Relaxed));
     let rate = shared.limits.snapshot_bytes_per_second.max(1) as f64;
-    // After a second without progress, a leader finds out whether the snapshot is still needed.
-    let most = PIECE.min((rate / 5.0) as usize).max(1 << 10);
+    // Keep chunks small at low rates: after a second without progress, the leader probes whether
+    // the snapshot is still needed.
+    let most = CHUNK_BYTES.min((rate / 5.0) as usize).max(1 << 10);
     loop {
         let file = Arc::clone(file);
         let piece = blocking(move || {
@@ -317,9 +328,10 @@ async fn write(
             break;
         }
         at += piece.len() as u64;
-        // Before it leaves: the answer to the last piece may be here before this goes on.
+        // Store before sending, because the reply to the last chunk may arrive before this task
+        // continues.
         sent.store(at, Relaxed);
-        // Time lost is not made up for: a burst would delay all other traffic.
+        // Do not make up for lost time, because a burst would delay all other traffic.
         due = due.max(Instant::now()) + Duration::from_secs_f64(piece.len() as f64 / rate);
         stream.write_chunk(piece.into()).await.map_err(lost)?;
         sleep_until(due).await;
@@ -327,7 +339,7 @@ async fn write(
     stream.finish().map_err(lost)
 }
 
-/// Reads the receiver's progress until it has everything.
+/// Reads the receiver's progress reports until it has the whole snapshot.
 async fn progress(
     transfers: &SnapshotTransfers,
     answers: &mut Frames,
@@ -336,20 +348,20 @@ async fn progress(
     deadline: Duration,
 ) -> Result<(), BulkError> {
     loop {
-        match hear(answers, deadline).await? {
+        match read_message(answers, deadline).await? {
             Some(TransferMessage::At { bytes }) => transfers.sent(to, id, bytes),
             Some(TransferMessage::Whole) => return Ok(()),
             Some(TransferMessage::No { why }) => return Err(BulkError::Refused(why)),
-            None => return Err(lost("the receiver has ended it")),
-            other => return Err(nonsense(other.as_ref())),
+            None => return Err(lost("the receiver closed it")),
+            other => return Err(unexpected(other.as_ref())),
         }
     }
 }
 
-/// Lets a settled peer open streams of snapshots. They have room of their own: what they hold while a link or a disk is slow
-/// would take that of heartbeats otherwise.
+/// Allows an authenticated peer to open transfer streams. They get extra flow-control window, so
+/// that data stalled by a slow link or disk does not starve heartbeats.
 pub(crate) fn admit(connection: &Connection, limits: &Limits) {
-    // And the one of the hellos.
+    // One more for the stream of the hellos.
     let streams = 1 + STREAMS;
     let room = u64::from(streams) * u64::from(limits.stream_receive_window);
     let window = VarInt::from_u64(u64::from(limits.receive_window) + room);
@@ -404,7 +416,7 @@ mod tests {
         }
     }
 
-    /// Fuzzed: with a decoder that panics any peer could stop the node.
+    /// Fuzz test: a decoder that panics would let any peer crash the node.
     #[test]
     fn any_bytes_are_a_message_or_none() {
         let check = |bytes: &[u8]| {

@@ -2,8 +2,8 @@
 
 use quinn::VarInt;
 
-/// The code of a connection that ended in good order.
+/// The code of a graceful close.
 pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);
 
-/// The reason when a node was dropped without a shutdown, perhaps because it broke.
+/// The reason sent when a node is dropped without a shutdown, perhaps after a failure.
 pub(crate) const DROPPED: &[u8] = b"ended";

@@ -50,7 +50,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Default)]
 pub(crate) struct ClusterSettings {
     state: RwLock<State>,
-    /// Whether any peer differs. Saves client requests the lock.
+    /// Whether any peer differs. Lets client requests skip the lock.
     has_differences: AtomicBool,
     /// Notified when a peer has sent its first announcements, or has disconnected.
     completed: Notify,
@@ -254,7 +254,7 @@ impl ClusterSettings {
     /// Decides on the messages for `group` that arrive on a connection.
     pub(crate) fn verdict(&self, connection: ConnectionId, group: GroupId) -> Verdict {
         let (state, scope) = (self.read(), Some(group));
-        // Heartbeats between nodes, and groups of a bare `Endpoint`, have nothing to compare.
+        // Liveness probes and the groups of a bare `Endpoint` have nothing to compare.
         if state.local.get(&scope).is_none_or(|local| local.is_empty()) {
             return Verdict::Deliver;
         }

@@ -4,107 +4,115 @@ use crate::{Identity, LinkControl};
 use consensus_core::{Boot, ClusterId, DiskId, NodeId};
 use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, time::Duration};
 
-/// The oldest wire version that this build reads, and the newest, which it writes where the other side reads it.
+/// The wire versions that this build supports. Two ends use the newest that they have in common.
 ///
-/// - 1: the first.
-/// - 2: nodes report the leader and the members' addresses to clients, and send them long responses in parts.
-/// - 3: operators take backups.
-/// - 4: clients name one of several groups.
+/// - 1: the initial version.
+/// - 2: nodes push the leader and the members' addresses to clients, and send large responses in
+///   parts.
+/// - 3: backups.
+/// - 4: clients can address one of several groups.
 /// - 5: nodes compare their settings, and confirm each other's disks at bootstrap.
 pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=5;
 
 /// Configuration of a node's endpoint.
 #[derive(Debug)]
 pub struct EndpointConfig {
-    /// This node; must be what `identity` names.
+    /// This node's ID. Must match `identity`.
     pub node: NodeId,
-    /// This run of the node; peers refuse frames of an older one.
+    /// The boot number of this start. Peers reject frames from earlier ones.
     pub boot: Boot,
-    /// The disk that this node writes to.
+    /// The ID of this node's disk.
     pub disk: DiskId,
-    /// The cluster; must be what `identity` names.
+    /// The cluster ID. Must match `identity`.
     pub cluster: ClusterId,
-    /// Where to listen. Port 0 lets the operating system choose.
+    /// The listen address. Port 0 picks a free port.
     pub address: SocketAddr,
     /// Certificate, key and trusted authorities.
     pub identity: Identity,
-    /// Where the nodes are; an entry for this node is ignored. May change at run time with
-    /// [`Endpoint::set_members`](crate::Endpoint::set_members).
+    /// The addresses of the nodes. An entry for this node is ignored.
+    /// [`Endpoint::set_members`](crate::Endpoint::set_members) changes them at run time.
     pub members: BTreeMap<NodeId, SocketAddr>,
-    /// Bounds.
+    /// Transport limits.
     pub limits: Limits,
-    /// Emulated links, when wanted. Without it packets go straight to the socket.
+    /// Network emulation, if any. Without it, packets go straight to the socket.
     pub link: Option<LinkControl>,
 }
 
-/// Bounds in bytes, counts and time. The defaults suit a mesh of tens of nodes.
+/// Transport limits and timeouts. The defaults suit a mesh of tens of nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Longest frame accepted, in bytes. Default 8 MiB: above the largest batch of a log, and small
-    /// enough that a few peers sending the largest do not matter.
+    /// The largest accepted frame, in bytes. Default 8 MiB, which exceeds the largest log batch but
+    /// bounds the memory that a few peers can occupy.
     ///
-    /// Nodes cut what they send to their own limit. Before it is lowered at nodes that run, the `append_bytes_max` of their
-    /// protocol has to be at most half of the new value at all of them: a node restarted with the lower limit takes no longer
-    /// messages, and could not catch up. It is raised at all nodes before longer commands are allowed at any: a leader whose
-    /// commands the others do not accept commits nothing more.
+    /// Nodes size their messages by their own limit. Before lowering it in a running cluster, set
+    /// the protocol's `append_bytes_max` to at most half of the new value on all nodes; otherwise a
+    /// restarted node rejects the leader's messages and cannot catch up. Raise it on all nodes
+    /// before allowing larger commands on any; otherwise the leader stops committing.
     pub frame_bytes_max: u32,
-    /// Bytes queued for one peer and class before the oldest message is dropped. Default 32 MiB: twice what a replicated log
-    /// has on its way to one follower (`inflight_bytes_max`), which it may send all at once. A follower can use nothing that
-    /// comes after a dropped message, so the leader would send all of that again. The groups of a host share the queue: while it
-    /// is half full, their messages of more than 1 KiB wait with the group.
-    pub queue_bytes: usize,
-    /// Time from the first byte of a frame to its last, and a second more for every 4 KiB that have arrived of it.
-    /// Default 10 s.
-    pub frame_deadline: Duration,
-    /// Time for the TLS handshake and the exchange of hellos, each. Default 3 s.
-    pub handshake_deadline: Duration,
-    /// A connection on which nothing arrives for this long is lost. Default 5 s.
-    pub idle_timeout: Duration,
-    /// A silent connection is kept alive this often, and at least three times in an idle timeout. Default 1.5 s.
-    pub keep_alive: Duration,
-    /// Age at which a connection is replaced by a new one, with a new handshake, because TLS looks
-    /// at certificates only then. Drawn from the upper quarter. `Duration::MAX`: never. Default 1 h.
-    pub connection_age: Duration,
-    /// Bytes in flight to us on one connection. Default 16 MiB. Between nodes each of up to five snapshots may add a
-    /// [`stream_receive_window`](Self::stream_receive_window).
-    pub receive_window: u32,
-    /// Bytes in flight to us on one stream. Default 4 MiB.
-    pub stream_receive_window: u32,
-    /// Bytes sent and not yet acknowledged on one connection. Default 16 MiB, and as much more for snapshots.
-    pub send_window: u64,
-    /// Bytes of a snapshot sent to one peer a second, at most. Default 24 MiB: a gigabyte in 43 s. On a machine
-    /// of two cores for all nodes, the slowest hundredth of all other calls takes 1.6 to 1.9 times as long
-    /// meanwhile; at 32 MiB up to twice, at 64 MiB up to three times as long.
-    pub snapshot_bytes_per_second: u64,
-    /// The round trip assumed before one has been measured. Default 50 ms: a lost first packet is
-    /// repeated after about 150 ms.
-    pub initial_rtt: Duration,
-    /// Handshakes under way beyond which newcomers must first prove their address. Default 16.
-    pub handshakes_unvalidated: usize,
-    /// Handshakes under way beyond which newcomers are turned away. Default 64.
-    pub handshakes: usize,
-    /// Handshakes under way beyond which newcomers from the same address (of IPv6: the same network
-    /// of 64 bits) are turned away, so that one attacker cannot take all the places. Default 32.
-    pub handshakes_from_one: usize,
-    /// Client connections at a time. Default 1024.
-    pub clients: usize,
-    /// Client connections at a time that stand on the same certificate, so that one client that forgets
-    /// to close them leaves places to others. Default 512.
-    pub clients_of_one: usize,
-    /// Calls under way on one client connection; beyond it the connection is not read. Of a node with several groups
-    /// each gets a share: a group that has as many under way as are left for all refuses more as busy. Default 4096.
+    /// The bytes queued per peer and class before the oldest message is dropped. Default 32 MiB,
+    /// twice the `inflight_bytes_max` that a leader may send to one follower in a burst. A follower
+    /// cannot use anything after a dropped message, so the leader would have to resend it all.
     ///
-    /// A node holds the results of all of them until they are sent: 4 GiB if each reads a MiB. Lower this where values are
-    /// long and clients read many at once.
+    /// The groups of a host share the queue. While it is more than half full, each group holds back
+    /// its messages above 1 KiB.
+    pub queue_bytes: usize,
+    /// The time allowed from the first byte of a frame to its last, extended by one second per 4
+    /// KiB received. Default 10 s.
+    pub frame_deadline: Duration,
+    /// The timeout for the TLS handshake, and again for the exchange of hellos. Default 3 s.
+    pub handshake_deadline: Duration,
+    /// A connection is closed after this long without a packet. Default 5 s.
+    pub idle_timeout: Duration,
+    /// The keep-alive interval, capped at a third of the idle timeout. Default 1.5 s.
+    pub keep_alive: Duration,
+    /// The maximum age of a connection. It is replaced at a random time in the last quarter,
+    /// because TLS checks certificates only during a handshake. `Duration::MAX` disables this.
+    /// Default 1 h.
+    pub connection_age: Duration,
+    /// The receive window of a connection, in bytes. Default 16 MiB. Between nodes, five times the
+    /// [`stream_receive_window`](Self::stream_receive_window) is added for snapshots.
+    pub receive_window: u32,
+    /// The receive window of a stream, in bytes. Default 4 MiB.
+    pub stream_receive_window: u32,
+    /// The most unacknowledged bytes sent on a connection. Default 16 MiB. Between nodes, the same
+    /// amount is added for snapshots as to the receive window.
+    pub send_window: u64,
+    /// The rate limit for sending a snapshot to one peer. Default 24 MiB/s, or 1 GiB in 43 s. With
+    /// all nodes on one two-core machine, a transfer multiplies the p99 latency of requests by 1.6
+    /// to 1.9 at this rate, by up to 2 at 32 MiB/s, and by up to 3 at 64 MiB/s.
+    pub snapshot_bytes_per_second: u64,
+    /// The round-trip time assumed before the first measurement. Default 50 ms, so a lost first
+    /// packet is retransmitted after about 150 ms.
+    pub initial_rtt: Duration,
+    /// With this many handshakes in progress, new connections must first validate their address.
+    /// Default 16.
+    pub handshakes_unvalidated: usize,
+    /// The most handshakes in progress. Further connections are rejected. Default 64.
+    pub handshakes: usize,
+    /// The most handshakes in progress from one IPv4 address or /64 IPv6 network, so that one
+    /// attacker cannot take all slots. Default 32.
+    pub handshakes_from_one: usize,
+    /// The most concurrent client connections. Default 1024.
+    pub clients: usize,
+    /// The most concurrent client connections per certificate, so that a client that leaks
+    /// connections cannot lock out the others. Default 512.
+    pub clients_of_one: usize,
+    /// The most requests in flight on one client connection. At the limit, the node stops reading
+    /// from it. On a host the groups share the limit: a group that holds as many slots as remain
+    /// free rejects further requests as busy. Default 4096.
+    ///
+    /// The node buffers all their results until they are sent, which takes 4 GiB if each is 1 MiB.
+    /// Lower the limit if clients read many large values concurrently.
     pub calls: usize,
-    /// First and longest pause between two attempts to reach a peer; doubled a failure, drawn from
-    /// the upper half. Default 20 ms to 1 s.
+    /// The initial and the longest pause between attempts to dial a peer. The pause doubles after
+    /// each failure, and is randomly shortened by up to half. Default 20 ms to 1 s.
     pub backoff: RangeInclusive<Duration>,
-    /// Whether a node id may come back with another disk while this endpoint runs: true only for
-    /// groups that can readmit a wiped node as a learner. Default false. A [`Host`](crate::node::Host) lets it connect either
-    /// way: each of its groups decides whose messages it takes.
+    /// Whether a node ID may reconnect with another disk while this endpoint runs. Set it only for
+    /// groups that can readmit a wiped node as a learner. Default false. A
+    /// [`Host`](crate::node::Host) accepts the connection either way, because each of its groups
+    /// checks its own senders.
     pub other_disk: bool,
-    /// Wire versions spoken. Default [`WIRE_VERSIONS`].
+    /// The supported wire versions. Default [`WIRE_VERSIONS`].
     pub versions: RangeInclusive<u8>,
 }
 

@@ -1,13 +1,13 @@
-//! One settled connection between two nodes, from its first frame to its end.
+//! Runs one connection between two nodes, from the end of its handshake until it closes.
 
 use crate::transport::bulk;
 use crate::transport::close::{CLOSED, DROPPED};
 use crate::transport::cluster_settings::{ConnectionId, Verdict, exchange::Exchange};
 use crate::transport::frame::Frames;
 use crate::transport::group::Delivered;
-use crate::transport::handshake::{Refused, Settled};
+use crate::transport::handshake::{Established, Refused};
 use crate::transport::hello::Admission;
-use crate::transport::peer::{CLASSES, NotTaken, Peer, place, run_of};
+use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, place};
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use bytes::Bytes;
@@ -23,29 +23,29 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A connection that was replaced may deliver what is under way for this long.
+/// How long a replaced connection may still deliver frames that are in flight.
 const REPLACED_LINGER: Duration = Duration::from_secs(1);
 
-/// Runs `connection` until it ends. `is_ours`: whether this node has dialled.
+/// Runs `connection` until it closes. `is_ours` is true if this node dialed it.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     connection: Connection,
-    settled: Settled,
+    established: Established,
     is_ours: bool,
 ) {
-    let node = settled.hello.node;
+    let node = established.hello.node;
     let peer = shared.enter(node);
-    match attach(shared, &connection, &peer, &settled, is_ours).await {
+    match attach(shared, &connection, &peer, &established, is_ours).await {
         Ok(epochs) => {
             shared.stats.add(Counter::PeersConnected, 1);
             bulk::admit(&connection, &shared.limits);
-            tracing::info!(peer = %node, boot = %settled.hello.boot, "connected");
-            let refused = serve(shared, &connection, &peer, settled, epochs, is_ours).await;
+            tracing::info!(peer = %node, boot = %established.hello.boot, "connected");
+            let refused = serve(shared, &connection, &peer, established, epochs, is_ours).await;
             if peer.lose_connection(&connection, epochs) {
-                match farewell(&connection) {
+                match graceful_close_reason(&connection) {
                     Some(why) => {
                         shared.stats.add(refused.counter, 1);
-                        tracing::info!(peer = %node, "the node has ended the connection: {why}");
+                        tracing::info!(peer = %node, "the node closed the connection: {why}");
                     }
                     None => refused.close(&connection, &shared.stats, node),
                 }
@@ -54,7 +54,8 @@ pub(crate) async fn run(
                 refused.counter,
                 Counter::PeersLost | Counter::CertificateExpired
             ) {
-                // Another has taken its place, perhaps with a renewed certificate: the peer is not lost.
+                // A newer connection has replaced this one, perhaps with a renewed certificate, so
+                // the peer is still reachable.
                 connection.close(CLOSED, b"replaced by a newer connection");
             } else {
                 refused.close(&connection, &shared.stats, node);
@@ -64,13 +65,13 @@ pub(crate) async fn run(
     }
 }
 
-/// Why the other node has ended the connection, if it did so in good order.
-fn farewell(connection: &Connection) -> Option<String> {
+/// The peer's reason for closing the connection, if it closed gracefully.
+fn graceful_close_reason(connection: &Connection) -> Option<String> {
     match connection.close_reason()? {
         ConnectionError::ApplicationClosed(closed) if closed.error_code == CLOSED => {
-            // A connection that is merely dropped has the same code, and no reason.
-            let is_farewell = !closed.reason.is_empty() && closed.reason != DROPPED;
-            is_farewell.then(|| String::from_utf8_lossy(&closed.reason).into_owned())
+            // A dropped connection has the same code but no reason.
+            let is_graceful = !closed.reason.is_empty() && closed.reason != DROPPED;
+            is_graceful.then(|| String::from_utf8_lossy(&closed.reason).into_owned())
         }
         _ => None,
     }
@@ -80,7 +81,7 @@ async fn attach(
     shared: &Arc<Shared>,
     connection: &Connection,
     peer: &Peer,
-    settled: &Settled,
+    established: &Established,
     is_ours: bool,
 ) -> Result<[u64; 3], Refused> {
     let is_regular = if is_ours {
@@ -96,7 +97,7 @@ async fn attach(
             .await
             .map_err(|_| lost("the node accepts no streams".into()))?;
         let mut stream = opened.map_err(|error| lost(error.to_string()))?;
-        // A heartbeat never waits behind a log, nor a log behind a snapshot.
+        // Prioritize control messages over log entries, and log entries over bulk data.
         let _ = stream.set_priority(1 - place as i32);
         let written = stream.write_all(&[class_byte(class)]).await;
         written.map_err(|error| lost(error.to_string()))?;
@@ -104,28 +105,34 @@ async fn attach(
     }
     let streams =
         <[_; 3]>::try_from(streams).map_err(|_| lost("three streams were opened".into()))?;
-    let taken = peer.take_connection(
+    let taken = peer.adopt_connection(
         connection,
         is_regular,
-        settled,
+        established,
         streams,
         (&shared.admissions, shared.accepted_disks()),
     );
     let taken = taken.map_err(|refused| {
         let counter = match refused {
-            NotTaken::StaleBoot | NotTaken::OldCopy { .. } => Counter::StaleBoot,
-            NotTaken::Rejected(_) | NotTaken::UnknownJoined => Counter::OtherDisk,
-            NotTaken::Duplicate => Counter::Duplicate,
+            ConnectionRejected::StaleBoot | ConnectionRejected::OldCopy { .. } => {
+                Counter::StaleBoot
+            }
+            ConnectionRejected::Rejected(_) | ConnectionRejected::UnknownJoined => {
+                Counter::OtherDisk
+            }
+            ConnectionRejected::Duplicate => Counter::Duplicate,
         };
         Refused::new(counter, refused.to_string())
     })?;
-    shared.end_outdated(connection, settled);
+    shared.end_outdated(connection, established);
     for last in taken.last {
         shared.spawn(last.write());
     }
-    if let Some((before, is_same_run)) = taken.before {
-        shared.stats.add(Counter::Duplicate, u64::from(is_same_run));
-        let linger = if is_same_run {
+    if let Some((before, is_same_incarnation)) = taken.before {
+        shared
+            .stats
+            .add(Counter::Duplicate, u64::from(is_same_incarnation));
+        let linger = if is_same_incarnation {
             REPLACED_LINGER
         } else {
             Duration::ZERO
@@ -136,15 +143,16 @@ async fn attach(
         });
     }
     if taken.has_restarted {
-        // Groups at rest rely on this report. It also comes when the loss was reported: what a protocol has sent since then was
-        // dropped, and so was what the new run has sent at its start.
+        // Quiescent groups rely on this report. Send it even if the loss was already reported:
+        // messages sent since then were dropped, and so were the peer's first messages after its
+        // restart.
         shared.unreachable(peer.node);
     }
-    let hello = &settled.hello;
-    // Another group of a host may have been founded by a node that the first has added.
+    let hello = &established.hello;
+    // On a host, a node that joined group 0 later may be an initial member of another group.
     if shared.is_host || hello.admission() == Admission::None {
-        let met = &shared.disks_met;
-        // Also when it has the same disk: a group may wait to learn which one it has.
+        let met = &shared.peer_disks;
+        // Notify even if the disk is unchanged, because a group may be waiting to learn it.
         met.send_modify(|met| {
             met.insert(hello.node, hello.disk);
         });
@@ -156,12 +164,12 @@ const fn class_byte(class: Class) -> u8 {
     place(class) as u8 + 1
 }
 
-/// Returns why the connection has ended.
+/// Serves the connection's streams, and returns the reason why it ended.
 async fn serve(
     shared: &Arc<Shared>,
     connection: &Connection,
     peer: &Arc<Peer>,
-    settled: Settled,
+    established: Established,
     epochs: [u64; 3],
     is_ours: bool,
 ) -> Refused {
@@ -173,14 +181,18 @@ async fn serve(
             Ok(())
         });
     }
-    let exchange = Exchange::new(&shared.cluster_settings, peer.node, settled.version);
+    let exchange = Exchange::new(&shared.cluster_settings, peer.node, established.version);
     let source = Source {
-        run: run_of(&settled.hello),
+        run: incarnation_of(&established.hello),
         connection: exchange.connection,
     };
     let opened = Arc::new(Mutex::new([false; 3]));
-    let age = end(shared, settled.name.not_after, is_ours);
-    let exchanging = exchange.run(settled.send, settled.frames, shared.limits.frame_deadline);
+    let age = end(shared, established.name.not_after, is_ours);
+    let exchanging = exchange.run(
+        established.send,
+        established.frames,
+        shared.limits.frame_deadline,
+    );
     let revoked = shared.revoked(connection);
     tokio::pin!(age, revoked, exchanging);
     loop {
@@ -199,7 +211,8 @@ async fn serve(
             stream = connection.accept_bi() => match stream {
                 Ok((answers, stream)) => {
                     let shared_too = Arc::clone(shared);
-                    // Outlives the connection: what has arrived is written first.
+                    // This task outlives the connection, so that data already received is still
+                    // written.
                     shared.spawn(bulk::receive(shared_too, peer.node, answers, stream));
                 }
                 Err(error) => return Refused::new(Counter::PeersLost, error.to_string()),
@@ -213,13 +226,13 @@ async fn serve(
     }
 }
 
-/// Waits for the moment at which this connection must be over. The side that dialled has replaced it
-/// before; see `dial`.
+/// Waits until the connection reaches its maximum age or the peer's certificate expires. The dialer
+/// normally replaces it earlier: see `dial`.
 async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> Refused {
     let left = not_after.duration_since(platform::wall_clock());
     let left = left.unwrap_or_default();
     let most = shared.limits.connection_age;
-    // The dialer draws its moment below the age, and gets some time on top to make another.
+    // The dialer redials at a random time below the maximum age. Allow extra time for that.
     let most = match is_ours {
         true => most.saturating_mul(2),
         false => most.saturating_add(most / 4),
@@ -229,18 +242,21 @@ async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> Refused {
         return Refused::new(Counter::CertificateExpired, "the certificate has expired");
     }
     sleep(most).await;
-    Refused::new(Counter::PeersLost, "the connection has reached its age")
+    Refused::new(
+        Counter::PeersLost,
+        "the connection has reached its maximum age",
+    )
 }
 
 /// Where the messages of a stream come from.
 #[derive(Clone, Copy)]
 struct Source {
-    /// The run of the peer: see [`run_of`].
+    /// The peer's incarnation: see [`incarnation_of`].
     run: u64,
     connection: ConnectionId,
 }
 
-/// Hands what comes on one stream to the groups.
+/// Reads one stream, and delivers its messages to their groups.
 async fn read(
     shared: &Shared,
     peer: &Peer,
@@ -302,7 +318,7 @@ async fn read(
     }
 }
 
-/// The group that a frame is for, and the message.
+/// Splits a frame into its group ID and its message.
 fn split(mut frame: Bytes) -> Result<(GroupId, Bytes), Refused> {
     let mut input = Decoder::new(frame.clone());
     let group = GroupId::take(&mut input);
@@ -353,11 +369,11 @@ async fn deliver(
     match handler.deliver(peer, source.run, batch).await {
         Ok(Delivered::All) => Ok(()),
         Ok(Delivered::Stale(count)) => {
-            // The rest of the counting is done by the refusal itself.
+            // Closing the connection counts one more.
             shared.stats.add(Counter::StaleBoot, count as u64 - 1);
             Err(Refused::new(
                 Counter::StaleBoot,
-                "a frame of an earlier run of the node",
+                "a frame from before the node's restart",
             ))
         }
         Err(error) => Err(Refused::new(Counter::Undecodable, error.to_string())),

@@ -1,12 +1,11 @@
-//! Dialling between peers. The node with the lower id keeps a connection to the other, replaces it
-//! before it is too old, and reconnects after a loss with pauses that grow and are never the same
-//! on two nodes. The node with the higher id dials too when the lower has not for a while: one of
-//! the two may not know the other yet.
+//! Dials peers. The node with the lower ID maintains the connection: it replaces it before it gets
+//! too old, and reconnects with jittered exponential backoff. The node with the higher ID also
+//! dials if it has not been connected for a while, because the other may not know it yet.
 
 use crate::pki::identity::dns;
 use crate::transport::connection;
 use crate::transport::deadline;
-use crate::transport::handshake::{self, Refused, Settled};
+use crate::transport::handshake::{self, Established, Refused};
 use crate::transport::host_address::{HostAddress, canonical};
 use crate::transport::peer::Peer;
 use crate::transport::race;
@@ -26,7 +25,8 @@ use tokio::{
 };
 
 impl Shared {
-    /// The peer; a new one is dialled from now on, once its address is known.
+    /// Returns the peer, creating it if necessary. A new peer is dialed as soon as its address is
+    /// known.
     pub(crate) fn enter(self: &Arc<Self>, node: NodeId) -> Arc<Peer> {
         let (peer, is_new) = self.peer_table.enter(node, &self.limits);
         if is_new {
@@ -36,55 +36,55 @@ impl Shared {
     }
 }
 
-/// An attempt is given up after this, and the next one asks anew at once: a node that has just come
-/// up is found sooner than by the growing repetitions of one attempt.
+/// The timeout of a normal attempt. Fresh attempts find a node that has just started sooner than
+/// QUIC's retransmission backoff would.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For this long the node with the higher id leaves it to the lower.
+/// How long the node with the higher ID waits before it dials, plus jitter.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
 
-/// One of so many attempts gets the whole handshake deadline: some networks are slow.
+/// One in this many attempts gets the full handshake deadline, for slow networks.
 const LONG_EVERY: u32 = 3;
 
-/// No connection is replaced because a certificate ends sooner than this. With one that is not renewed, each connection
-/// lasts a shorter time than the one before.
+/// A connection is not replaced early for a certificate that expires within this time. Without this
+/// floor, connections would get ever shorter as an unrenewed certificate nears its expiry.
 const RENEWAL_MIN: Duration = Duration::from_secs(1);
 
-/// Keeps a connection to `peer`, for ever.
+/// Maintains a connection to `peer`. Never returns.
 pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     let shortest = *shared.limits.backoff.start();
     let mut pause = shortest;
     let mut attempt = 0;
-    // The address that answered last is tried first.
+    // The address that last worked is tried first.
     let mut answered = None;
-    // A connection that this node has dialled, and that becomes too old. This node replaces it, and tries for as long as
-    // it stands: the other side may not be able to dial.
+    // A connection that this node dialed and that is due for replacement. Keep trying while it is
+    // open, because the peer may be unable to dial.
     let mut old: Option<Connection> = None;
     loop {
         let replaces = old.as_ref().is_some_and(|old| old.close_reason().is_none());
         if peer.node < shared.hello.node && !replaces {
-            missed(&shared, &peer).await;
+            wait_for_takeover(&shared, &peer).await;
         }
         let hosts = hosts(&peer).await;
         let begun = Instant::now();
-        // Read before the handshake, during which another certificate may come into use.
-        let own_end = *shared.not_after.borrow();
+        // Read the expiry before the handshake, during which the certificate may be reloaded.
+        let own_expiry = *shared.not_after.borrow();
         let is_long = attempt % LONG_EVERY == LONG_EVERY - 1;
         let changed = peer.changed.notified();
         let dialled = tokio::select! {
             dialled = dial(&shared, &peer, &hosts, answered, is_long) => dialled,
-            // No node will answer there any more.
+            // The peer's addresses have changed, so abandon the attempt.
             () = moved(&peer, &hosts, changed) => {
                 pause = shortest;
                 continue;
             }
         };
         match dialled {
-            Ok((connection, settled)) => {
+            Ok((connection, established)) => {
                 attempt = 0;
                 answered = Some(canonical(connection.remote_address()));
                 old = None;
-                if hold(&shared, connection.clone(), settled, own_end).await {
+                if hold(&shared, connection.clone(), established, own_expiry).await {
                     old = Some(connection);
                     continue;
                 }
@@ -94,8 +94,8 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
             }
             Err(refused) => {
                 attempt += 1;
-                // A node that is down is not logged, and is tried for as long as it takes.
-                if !is_silence(&refused) {
+                // Do not log a peer that is merely down. It is retried indefinitely.
+                if !is_unreachable(&refused) {
                     shared
                         .stats
                         .refuse(refused.counter, peer.node, &refused.why);
@@ -103,7 +103,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
             }
         }
         let changed = peer.changed.notified();
-        let wait = pause.mul_f64(0.5 + 0.5 * shared.draw());
+        let wait = pause.mul_f64(0.5 + 0.5 * shared.jitter());
         pause = (pause * 2).min(*shared.limits.backoff.end());
         tokio::select! {
             () = sleep(wait) => {}
@@ -112,7 +112,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     }
 }
 
-/// Waits for a change of the addresses alone.
+/// Waits until the peer's addresses differ from `from`.
 async fn moved(peer: &Peer, from: &[HostAddress], first: tokio::sync::futures::Notified<'_>) {
     first.await;
     while peer.hosts() == from {
@@ -120,7 +120,7 @@ async fn moved(peer: &Peer, from: &[HostAddress], first: tokio::sync::futures::N
     }
 }
 
-/// Waits until the peer is a member that can be reached somewhere.
+/// Waits until the peer is a member with at least one address.
 async fn hosts(peer: &Peer) -> Vec<HostAddress> {
     loop {
         let changed = peer.changed.notified();
@@ -132,8 +132,8 @@ async fn hosts(peer: &Peer) -> Vec<HostAddress> {
     }
 }
 
-/// Waits until a member with a lower id has not been connected for a while.
-async fn missed(shared: &Shared, peer: &Peer) {
+/// Waits until a member with a lower ID has been disconnected for the takeover delay.
+async fn wait_for_takeover(shared: &Shared, peer: &Peer) {
     loop {
         let changed = peer.changed.notified();
         if peer.is_connected() || !peer.is_member() {
@@ -141,14 +141,14 @@ async fn missed(shared: &Shared, peer: &Peer) {
             continue;
         }
         tokio::select! {
-            () = sleep(TAKEOVER_DELAY.mul_f64(1.0 + shared.draw())) => return,
+            () = sleep(TAKEOVER_DELAY.mul_f64(1.0 + shared.jitter())) => return,
             () = changed => {}
         }
     }
 }
 
-/// How old a connection may become on certificates of which the first ends after `left`. There is as much time to replace
-/// it before that end as before the other side finds it too old.
+/// The maximum age of a connection whose earlier certificate expires after `left`. It leaves the
+/// same margin for a replacement before the expiry as before the listener's age limit.
 fn age_max(age: Duration, left: Duration) -> Duration {
     if left < RENEWAL_MIN {
         return age;
@@ -156,24 +156,24 @@ fn age_max(age: Duration, left: Duration) -> Duration {
     age.min(left / 5 * 4)
 }
 
-/// Holds a connection; true when it is time for another while this one still works. `own_end`: when the certificate ends
-/// that this node has shown.
+/// Runs a connection. Returns true when it is due for replacement, and false when it is lost.
+/// `own_expiry` is the expiry of the certificate that this node presented.
 async fn hold(
     shared: &Arc<Shared>,
     connection: Connection,
-    settled: Settled,
-    own_end: SystemTime,
+    established: Established,
+    own_expiry: SystemTime,
 ) -> bool {
-    let end = own_end.min(settled.name.not_after);
+    let end = own_expiry.min(established.name.not_after);
     let left = end
         .duration_since(platform::wall_clock())
         .unwrap_or_default();
     let age = age_max(shared.limits.connection_age, left);
-    let replace = deadline::within(age - (age / 4).mul_f64(shared.draw()));
+    let replace = deadline::within(age - (age / 4).mul_f64(shared.jitter()));
     let (lost, ended) = oneshot::channel::<()>();
     let held = Arc::clone(shared);
     shared.spawn(async move {
-        connection::run(&held, connection, settled, true).await;
+        connection::run(&held, connection, established, true).await;
         drop(lost);
     });
     tokio::select! {
@@ -188,10 +188,10 @@ async fn dial(
     hosts: &[HostAddress],
     answered: Option<SocketAddr>,
     is_long: bool,
-) -> Result<(Connection, Settled), Refused> {
+) -> Result<(Connection, Established), Refused> {
     let mut addresses = shared.resolve(hosts).await;
     let has_any = !addresses.is_empty();
-    // A name often has addresses of both kinds.
+    // A host name often resolves to both IPv4 and IPv6 addresses.
     if shared.quinn.local_addr().is_ok_and(|own| own.is_ipv4()) {
         addresses.retain(SocketAddr::is_ipv4);
     }
@@ -216,13 +216,13 @@ async fn dial(
             other => Refused::new(Counter::PeersLost, other.to_string()),
         })
     });
-    let connection = connected.await.map_err(most_telling)?;
-    let settled = match shared.check_revoked(&connection) {
+    let connection = connected.await.map_err(most_informative)?;
+    let established = match shared.check_revoked(&connection) {
         Ok(()) => handshake::dialled(&connection, &shared.hello(), &shared.limits, peer.node).await,
         Err(revoked) => Err(revoked),
     };
-    match settled {
-        Ok(settled) => Ok((connection, settled)),
+    match established {
+        Ok(established) => Ok((connection, established)),
         Err(refused) => {
             refused.tell(&connection);
             Err(refused)
@@ -230,17 +230,17 @@ async fn dial(
     }
 }
 
-/// Of several failures the one that an operator has to see: any other than that a node is down.
-fn most_telling(mut failures: Vec<Refused>) -> Refused {
-    let is_news = |refused: &Refused| !is_silence(refused);
-    let at = failures.iter().position(is_news).unwrap_or(0);
+/// Picks the failure to report, preferring any that is not just a node being down.
+fn most_informative(mut failures: Vec<Refused>) -> Refused {
+    let is_noteworthy = |refused: &Refused| !is_unreachable(refused);
+    let at = failures.iter().position(is_noteworthy).unwrap_or(0);
     if failures.is_empty() {
         return Refused::new(Counter::PeersLost, "its host name has no address");
     }
     failures.swap_remove(at)
 }
 
-const fn is_silence(refused: &Refused) -> bool {
+const fn is_unreachable(refused: &Refused) -> bool {
     matches!(
         refused.counter,
         Counter::PeersLost | Counter::HandshakeTimeout

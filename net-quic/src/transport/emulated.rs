@@ -1,6 +1,6 @@
 //! A socket wrapper that applies emulated links to real packets, without needing privileges.
 
-use crate::transport::link::{Fate, LinkControl};
+use crate::transport::link::{LinkControl, PacketDelivery};
 use consensus_core::sorted::SortedMap;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -50,9 +50,9 @@ impl Emulated {
             .get_or_init(|| DelayLine::start(Arc::clone(&self.socket)))
     }
 
-    /// Sends one datagram according to `fate`.
-    fn send(&self, transmit: &Transmit<'_>, contents: &[u8], fate: Fate) {
-        for delay in fate.copies.into_iter().flatten() {
+    /// Sends one datagram according to `delivery`.
+    fn send(&self, transmit: &Transmit<'_>, contents: &[u8], delivery: PacketDelivery) {
+        for delay in delivery.copies.into_iter().flatten() {
             let one = Transmit {
                 contents,
                 segment_size: None,
@@ -61,7 +61,7 @@ impl Emulated {
             let is_behind = |wire: &Arc<DelayLine>| wire.is_busy(one.destination);
             let is_late = !delay.is_zero() || self.wire.get().is_some_and(is_behind);
             if is_late || self.socket.try_send(&one).is_err() {
-                self.wire().put(&one, delay, fate.overtakes);
+                self.wire().put(&one, delay, delivery.overtakes);
             }
         }
     }
@@ -90,7 +90,11 @@ impl AsyncUdpSocket for Emulated {
             .unwrap_or(transmit.contents.len())
             .max(1);
         for contents in transmit.contents.chunks(size) {
-            self.send(transmit, contents, self.control.fate(transmit.destination));
+            self.send(
+                transmit,
+                contents,
+                self.control.delivery(transmit.destination),
+            );
         }
         Ok(())
     }

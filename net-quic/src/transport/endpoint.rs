@@ -1,7 +1,7 @@
 //! A node's endpoint: one socket for peers and clients.
 
-mod later;
 mod reload;
+mod weak;
 
 use crate::error::NetError;
 use crate::pki::identity::{Identity, Role};
@@ -53,22 +53,23 @@ use tokio::{
     time::timeout,
 };
 
-/// Time that calls under way are given to end when the endpoint closes.
+/// How long requests in flight may take to finish when the endpoint closes.
 const DRAIN: Duration = Duration::from_secs(1);
-/// How long the end waits for a small file that is being written.
-const KEPT_WITHIN: Duration = Duration::from_secs(10);
+/// How long shutdown waits for a metadata file that is being written.
+const FILE_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Tasks that write such files: one for the peers' disks, one for their confirmations of ours.
 const DIRECTORY_WRITERS: u32 = 2;
-/// Removed members are reached for this long after the removal is certain. A removed leader still waits for
-/// answers: without them its clients would get none either.
-const PARTING: Duration = Duration::from_millis(500);
+/// Removed members stay connected for this long after their removal commits. A removed leader still
+/// waits for replies, without which it could not respond to its clients.
+const REMOVAL_GRACE: Duration = Duration::from_millis(500);
 
-/// So many groups of a node write a snapshot of their state at a time. Others wait, for the disk is the same.
-pub(crate) const SNAPSHOTS_AT_ONCE: usize = 4;
+/// The most groups of a node that write a snapshot concurrently. They share one disk.
+pub(crate) const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 
-/// A node's socket: dials and answers peers, serves clients.
+/// A node's socket, which connects to peers and serves clients.
 ///
-/// Dropping it ends everything at once; [`close`](Self::close) first answers what is under way.
+/// Dropping it aborts everything immediately. [`close`](Self::close) first finishes the requests in
+/// flight.
 #[derive(Debug)]
 pub struct Endpoint {
     shared: Arc<Shared>,
@@ -77,7 +78,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Binds the socket and begins to dial and to listen. Call it inside a tokio runtime.
+    /// Binds the socket and starts dialing and listening. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// When the address cannot be bound, or the certificate names another node or cluster.
@@ -85,15 +86,16 @@ impl Endpoint {
         Self::bind_as(config, Joins::Founds).map(Self::listen)
     }
 
-    /// The same for many groups, each of which judges by itself from which replicas it takes messages. It has yet to
-    /// [`listen`](Self::listen).
+    /// Binds the socket of a host, whose groups each check the senders of their own messages. The
+    /// caller still has to call [`listen`](Self::listen).
     pub(crate) fn bind_host(config: EndpointConfig) -> Result<Self, NetError> {
         Self::bind_with(config, Joins::Founds, true)
     }
 
-    /// The same, for a node that may have been added to the group rather than having founded it.
+    /// Binds the socket of a single-group node, which may have been added after bootstrap.
     ///
-    /// It accepts no connection before [`listen`](Self::listen), so that the founders' disks can be named first.
+    /// No connection is accepted before [`listen`](Self::listen), so that the caller can first set
+    /// the disks of the initial members.
     pub(crate) fn bind_as(config: EndpointConfig, joins: Joins) -> Result<Self, NetError> {
         Self::bind_with(config, joins, false)
     }
@@ -133,8 +135,8 @@ impl Endpoint {
             socket,
             link: config.link,
             closing: watch::Sender::new(false),
-            disks_met: watch::Sender::default(),
-            keeping_disks: Arc::new(Semaphore::new(DIRECTORY_WRITERS as usize)),
+            peer_disks: watch::Sender::default(),
+            directory_writers: Arc::new(Semaphore::new(DIRECTORY_WRITERS as usize)),
             bootstrap: Arc::default(),
             cluster_settings: Arc::default(),
             handshakes: AtomicUsize::new(0),
@@ -143,7 +145,7 @@ impl Endpoint {
             clients: AtomicUsize::new(0),
             not_after: watch::Sender::new(name.not_after),
             revoked: watch::Sender::new(Revoked::of(config.identity.revoked())?),
-            saving: Arc::new(Semaphore::new(SNAPSHOTS_AT_ONCE)),
+            saving: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS_MAX)),
             addresses: Mutex::default(),
             names: Arc::default(),
             view: watch::Sender::default(),
@@ -154,7 +156,7 @@ impl Endpoint {
             services_by_group: RwLock::default(),
             flusher: Arc::default(),
             flushes_together: AtomicBool::new(false),
-            chance: Mutex::new(crate::random::generator()),
+            jitter_rng: Mutex::new(crate::random::generator()),
             tasks: Mutex::new(Some(JoinSet::new())),
             runtime: Handle::current(),
             limits,
@@ -167,28 +169,28 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Accepts connections from now on.
+    /// Starts accepting connections.
     pub(crate) fn listen(self) -> Self {
         self.shared.spawn(accept::run(Arc::clone(&self.shared)));
         self
     }
 
-    /// The address bound.
+    /// The bound address.
     ///
     /// # Errors
-    /// When the operating system has lost the socket.
+    /// If the operating system cannot report it.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.shared.quinn.local_addr()
     }
 
-    /// Replaces the addresses of the nodes. Connections to nodes that are no longer named end; others go
-    /// on. An address that no node can be reached at, such as one with port 0, names a node whose address is
-    /// not known yet.
+    /// Replaces the addresses of the nodes, and closes connections to nodes that are no longer
+    /// listed. An address that cannot be dialed, such as one with port 0, lists a node whose
+    /// address is not known yet.
     pub fn set_members(&self, members: BTreeMap<NodeId, SocketAddr>) {
         self.tell(members.into_iter().map(|(node, address)| (node, [address])));
     }
 
-    /// The same as [`set_members`](Self::set_members), by host names or addresses.
+    /// Like [`set_members`](Self::set_members), but also accepts host names.
     pub fn set_hosts(&self, hosts: BTreeMap<NodeId, HostAddress>) {
         let hosts = hosts.into_iter().map(|(node, host)| (node, vec![host]));
         self.shared.learn(|book| book.tell(hosts.collect()));
@@ -207,12 +209,12 @@ impl Endpoint {
         self.shared.learn(|book| book.tell(told));
     }
 
-    /// Resolves host names with `resolver` from now on.
+    /// Replaces the resolver for host names.
     pub fn set_resolver(&self, resolver: Arc<dyn Resolver>) {
         self.shared.names.set_resolver(resolver);
     }
 
-    /// Reports the leader to clients, for as long as the node runs.
+    /// Publishes leader changes to clients while the node runs.
     pub(crate) fn follow_leader(&self, mut led: watch::Receiver<(Epoch, Option<NodeId>)>) {
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
@@ -226,34 +228,40 @@ impl Endpoint {
         });
     }
 
-    /// The longest message that it takes.
+    /// The largest frame that this endpoint accepts.
     pub(crate) fn frame_bytes_max(&self) -> u32 {
         self.shared.limits.frame_bytes_max
     }
 
-    /// Sets the disks with which nodes founded the group. No other disk is accepted for these nodes, unless this is a host.
-    pub(crate) fn founded_with(&self, disks: &BTreeMap<NodeId, DiskId>) {
-        self.shared.founded_with(disks);
+    /// Sets the disks with which peers bootstrapped the group. Except on a host, another disk is
+    /// then accepted only after a readmission.
+    pub(crate) fn set_bootstrap_disks(&self, disks: &BTreeMap<NodeId, DiskId>) {
+        self.shared.set_bootstrap_disks(disks);
     }
 
-    /// The same for a task of the endpoint, which must not keep it open.
-    pub(crate) fn founded_later(&self) -> impl Fn(&BTreeMap<NodeId, DiskId>) + Send + use<> {
+    /// [`set_bootstrap_disks`](Self::set_bootstrap_disks) as a closure that does not keep the
+    /// endpoint alive.
+    pub(crate) fn weak_set_bootstrap_disks(
+        &self,
+    ) -> impl Fn(&BTreeMap<NodeId, DiskId>) + Send + use<> {
         let shared = Arc::downgrade(&self.shared);
         move |disks| {
             if let Some(shared) = shared.upgrade() {
-                shared.founded_with(disks);
+                shared.set_bootstrap_disks(disks);
             }
         }
     }
 
-    /// The disks of all founders that were connected since the start. Each new connection is a change.
-    pub(crate) fn disks_met(&self) -> watch::Receiver<BTreeMap<NodeId, DiskId>> {
-        self.shared.disks_met.subscribe()
+    /// The latest disk of each peer that has connected as an initial member, or of every peer on a
+    /// host. Notified on each such connection.
+    pub(crate) fn peer_disks(&self) -> watch::Receiver<BTreeMap<NodeId, DiskId>> {
+        self.shared.peer_disks.subscribe()
     }
 
-    /// Whoever writes these into the node's folder holds its permit: [`end`](Self::end) waits for that.
-    pub(crate) fn keeping_disks(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.shared.keeping_disks)
+    /// A task holds a permit while it writes disk IDs to the data directory. [`end`](Self::end)
+    /// waits for all permits.
+    pub(crate) fn directory_writers(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.directory_writers)
     }
 
     pub(crate) fn bootstrap(&self) -> &Arc<Bootstrap> {
@@ -274,29 +282,29 @@ impl Endpoint {
         self.cluster_settings().declare(None, setting.into());
     }
 
-    /// The runtime of its tasks.
+    /// The runtime on which the endpoint's tasks run.
     pub(crate) fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }
 
-    /// Runs a task that ends with the endpoint.
+    /// Spawns a task that is aborted when the endpoint closes.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.shared.spawn(task);
     }
 
-    /// Follows the membership of a group until its sender is gone: new members are reached and removed
-    /// ones are disconnected, without an operator.
+    /// Follows the membership of group 0 until its sender is dropped: dials new members and
+    /// disconnects removed ones.
     pub(crate) fn follow(&self, mut group: watch::Receiver<Option<Arc<Group>>>) {
         self.bootstrap().follow(GroupId::default(), group.clone());
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
             loop {
-                let said = group.borrow_and_update().clone();
-                if let Some(said) = said {
-                    shared.set_membership(&said);
-                    shared.learn(|book| book.group(said));
+                let membership = group.borrow_and_update().clone();
+                if let Some(membership) = membership {
+                    shared.set_membership(&membership);
+                    shared.learn(|book| book.group(membership));
                 }
-                let mut changed = timeout(PARTING, group.changed()).await;
+                let mut changed = timeout(REMOVAL_GRACE, group.changed()).await;
                 if changed.is_err() {
                     shared.learn(AddressBook::part);
                     changed = Ok(group.changed().await);
@@ -308,8 +316,8 @@ impl Endpoint {
         });
     }
 
-    /// Sets the disk of the first group's replica, and follows the rosters of its protocol, if that
-    /// has any. The current rosters are in force when this returns.
+    /// Sets the disk of the replica of group 0, and follows its protocol's rosters, if any. The
+    /// current rosters are in force when this returns.
     pub(crate) fn follow_rosters(
         &self,
         disk: OwnDisk,
@@ -328,8 +336,8 @@ impl Endpoint {
         });
     }
 
-    /// Follows the membership of another group than the first: its members are reached as well. `founder` says with which disk a
-    /// node has founded it, where that is known: the log does not.
+    /// Follows the membership of a group other than group 0, and dials its members too. `founder`
+    /// returns the disk with which a node bootstrapped the group, which the log does not record.
     pub(crate) fn follow_other(
         &self,
         id: GroupId,
@@ -341,21 +349,23 @@ impl Endpoint {
         let learn = move |mut members: Vec<Member>| {
             let unnamed = |member: &&mut Member| member.disk == DiskId::default();
             for member in members.iter_mut().filter(unnamed) {
-                // Of two machines that run under one number, the one with this disk stays connected then. The group that has
-                // readmitted the node with it may not run here any more. The node's first disk is known without that.
+                // If two machines use this node ID, listing the disk lets this one win the
+                // connection. The group that readmitted the node with it may no longer run here. A
+                // node's first disk needs no listing.
                 let peer = shared.peer_table.find(member.node);
                 if let Some(disk) = founder(member.node)
-                    && peer.is_some_and(|peer| peer.has_founded_with_another(disk))
+                    && peer.is_some_and(|peer| peer.has_other_bootstrap_disk(disk))
                 {
                     member.disk = disk;
                 }
             }
             let book = &shared.addresses;
             let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
-            let is_news = book.other(id, members);
+            let has_changed = book.other(id, members);
             drop(book);
-            // Everything that depends on the book is made anew: not for each of a thousand groups that say the same.
-            if is_news {
+            // This recomputes everything that depends on the address book, so skip it for the
+            // thousands of groups that add nothing.
+            if has_changed {
                 shared.learn(|_| {});
             }
         };
@@ -370,7 +380,7 @@ impl Endpoint {
                 let now = group.borrow_and_update().as_deref().map(all);
                 let now = now.unwrap_or_default();
                 learn(now.iter().cloned().chain(before).collect());
-                let changed = match timeout(PARTING, group.changed()).await {
+                let changed = match timeout(REMOVAL_GRACE, group.changed()).await {
                     Ok(changed) => changed,
                     Err(_) => {
                         learn(now.clone());
@@ -380,15 +390,16 @@ impl Endpoint {
                 if changed.is_err() {
                     break;
                 }
-                // A removed leader still waits for answers.
+                // Keep the previous members for a while, because a removed leader still waits for
+                // replies.
                 before = now;
             }
             learn(Vec::new());
         });
     }
 
-    /// Has messages of `group` given to `inbound`, and returns what to send with. Frames of a group
-    /// without a handler are dropped and counted.
+    /// Registers `inbound` as the handler for messages of `group`, and returns the sending side.
+    /// Frames for a group without a handler are dropped and counted.
     pub fn peers<M: Wire + Send + 'static>(
         &self,
         group: GroupId,
@@ -404,8 +415,8 @@ impl Endpoint {
         Peers::new(Arc::clone(&self.shared), group)
     }
 
-    /// Takes and sends snapshots of `group` from now on, kept in `store`; their results go to
-    /// `reports`.
+    /// Enables snapshot transfers for `group`. Snapshots are kept in `store`, and results are sent
+    /// to `reports`.
     pub(crate) fn transfers(
         &self,
         group: GroupId,
@@ -421,8 +432,8 @@ impl Endpoint {
         transfers
     }
 
-    /// Ends what [`peers`](Self::peers), [`transfers`](Self::transfers) and [`serve_group`](Self::serve_group) have
-    /// begun for a group.
+    /// Undoes [`peers`](Self::peers), [`transfers`](Self::transfers) and
+    /// [`serve_group`](Self::serve_group) for a group.
     pub(crate) fn forget(&self, group: GroupId) {
         let shared = &self.shared;
         let mut groups = shared
@@ -445,7 +456,7 @@ impl Endpoint {
         services.remove(&group);
     }
 
-    /// Serves clients of one group of a host from now on.
+    /// Starts serving the clients of one group on a host.
     pub(crate) fn serve_group(
         &self,
         group: GroupId,
@@ -459,18 +470,20 @@ impl Endpoint {
         services.insert(group, Arc::new(service));
     }
 
-    /// Serves clients from now on, each group by what [`serve_group`](Self::serve_group) was given for it. Who names
-    /// no group means the first; while there is none, operators' questions are answered with the text of `inspect`.
+    /// Starts serving a host's clients, routing each request to the gateway that was registered
+    /// with [`serve_group`](Self::serve_group). Requests without a group go to group 0. While that
+    /// is not running, status requests get the text of `inspect`.
     ///
-    /// Not generic: the loop of a client's connection would be compiled again in each program that starts a host.
+    /// Not generic, or the client connection loop would be compiled again in every program that
+    /// starts a host.
     pub(crate) fn serve_groups(&self, inspect: Inspect) {
         let service: Arc<dyn Serve> = Arc::new(Service::of_groups(inspect));
         let place = &self.shared.service;
         *place.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
 
-    /// Serves clients from now on: calls go to `gateway`, and operators' questions are answered with
-    /// the text of `inspect`. Before this, clients are turned away.
+    /// Starts serving clients: requests go to `gateway`, and status requests get the text of
+    /// `inspect`. Until this call, clients are rejected.
     pub fn serve(
         &self,
         gateway: impl Gateway,
@@ -481,7 +494,7 @@ impl Endpoint {
         *place.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
 
-    /// The lists of revoked certificates that are in use.
+    /// The certificate revocation lists in use.
     pub(crate) fn revoked(&self) -> Vec<CertificateRevocationListDer<'static>> {
         self.shared.revoked.borrow().1.clone()
     }
@@ -490,36 +503,37 @@ impl Endpoint {
         self.shared.not_after.subscribe()
     }
 
-    /// How long this node's own certificate is still valid; zero when it is not.
+    /// The remaining validity of this node's certificate. Zero if it has expired.
     #[must_use]
     pub fn certificate_expires(&self) -> Duration {
         self.shared.certificate_expires()
     }
 
-    /// Nodes to which a connection stands.
+    /// The nodes that are currently connected.
     #[must_use]
     pub fn connected(&self) -> Vec<NodeId> {
         self.shared.connected()
     }
 
-    /// How long a packet takes to each connected node and back, as last measured.
+    /// The latest round-trip time to each connected node.
     #[must_use]
     pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         self.shared.round_trips()
     }
 
-    /// What has been counted since the endpoint was bound.
+    /// The counters since the endpoint was bound.
     #[must_use]
     pub fn stats(&self) -> Arc<Stats> {
         Arc::clone(&self.shared.stats)
     }
 
-    /// Answers the calls under way, for at most a second, and closes all connections. The address is free then.
+    /// Gives requests in flight up to a second to finish, then closes all connections and releases
+    /// the address.
     pub async fn close(self) {
         self.end().await;
     }
 
-    /// The same, for an endpoint that several replicas share.
+    /// Like [`close`](Self::close), for an endpoint that several replicas share.
     pub(crate) async fn end(&self) {
         self.shared.closing.send_replace(true);
         let served = async {
@@ -542,15 +556,16 @@ impl Endpoint {
             .for_each(|peer| peer.end());
         let freed = socket::free(&self.shared.quinn, &self.shared.socket);
         if timeout(DRAIN, freed).await.is_err() {
-            tracing::warn!("the address of a node that has ended is still taken");
+            tracing::warn!("the node has stopped, but its address is still in use");
         }
-        // Whoever uses the folder next may write the same file.
-        let keeping = &self.shared.keeping_disks;
-        let kept = timeout(KEPT_WITHIN, keeping.acquire_many(DIRECTORY_WRITERS)).await;
+        // Wait for pending writes, because the next owner of the directory may write the same
+        // files.
+        let keeping = &self.shared.directory_writers;
+        let kept = timeout(FILE_WRITE_TIMEOUT, keeping.acquire_many(DIRECTORY_WRITERS)).await;
         keeping.close();
         if kept.is_err() {
             tracing::warn!(
-                "a node that has ended still writes the file `founding`: its disk may hang"
+                "the node has stopped, but is still writing the file `founding`: its disk may hang"
             );
         }
     }

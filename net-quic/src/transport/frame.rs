@@ -25,9 +25,9 @@ const SPEED_MIN: usize = 4 << 10;
 pub(crate) enum FrameError {
     #[error("a frame of {0} bytes exceeds the limit")]
     Oversize(u32),
-    #[error("a frame of no bytes")]
+    #[error("an empty frame")]
     Empty,
-    #[error("a frame was begun and not ended in time")]
+    #[error("a frame was not completed in time")]
     Slow,
     #[error("the stream ended inside a frame")]
     Torn,
@@ -41,13 +41,13 @@ pub(crate) enum FrameError {
 /// Holds at most one partial frame and one read. A length is used only after it has been checked
 /// against the limit, and even then at most [`AHEAD`] times the received bytes are allocated.
 #[derive(Debug)]
-pub(crate) struct Cutter {
+pub(crate) struct FrameSplitter {
     arrived: Bytes,
     partial: Vec<u8>,
     most: u32,
 }
 
-impl Cutter {
+impl FrameSplitter {
     pub(crate) fn new(most: u32) -> Self {
         Self {
             arrived: Bytes::new(),
@@ -141,7 +141,7 @@ impl Cutter {
 #[derive(Debug)]
 pub(crate) struct Frames {
     stream: RecvStream,
-    cutter: Cutter,
+    splitter: FrameSplitter,
     deadline: Duration,
     inside_since: Option<Instant>,
 }
@@ -150,7 +150,7 @@ impl Frames {
     pub(crate) fn new(stream: RecvStream, most: u32, deadline: Duration) -> Self {
         Self {
             stream,
-            cutter: Cutter::new(most),
+            splitter: FrameSplitter::new(most),
             deadline,
             inside_since: None,
         }
@@ -158,10 +158,10 @@ impl Frames {
 
     /// Returns the stream and the bytes already read past the last frame.
     pub(crate) fn into_parts(self) -> (RecvStream, Bytes) {
-        let rest = if self.cutter.partial.is_empty() {
-            self.cutter.arrived
+        let rest = if self.splitter.partial.is_empty() {
+            self.splitter.arrived
         } else {
-            self.cutter.partial.into()
+            self.splitter.partial.into()
         };
         (self.stream, rest)
     }
@@ -169,7 +169,7 @@ impl Frames {
     /// Sets the maximum frame size and the base deadline per frame, which is extended as bytes
     /// arrive.
     pub(crate) const fn expect(&mut self, most: u32, deadline: Duration) {
-        self.cutter.most = most;
+        self.splitter.most = most;
         self.deadline = deadline;
     }
 
@@ -180,12 +180,12 @@ impl Frames {
 
     /// Whether a frame is partially received.
     pub(crate) fn is_inside(&self) -> bool {
-        self.cutter.is_inside()
+        self.splitter.is_inside()
     }
 
     /// Returns the next buffered frame, without waiting.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let frame = self.cutter.next()?;
+        let frame = self.splitter.next()?;
         if frame.is_some() {
             self.inside_since = None;
         }
@@ -194,11 +194,11 @@ impl Frames {
 
     /// Waits for more bytes. Returns false at the end of the stream. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, FrameError> {
-        let chunk = if self.cutter.is_inside() {
+        let chunk = if self.splitter.is_inside() {
             // The deadline runs from the frame's first byte, so a trickle of bytes cannot hold the
             // stream open.
             let since = *self.inside_since.get_or_insert_with(Instant::now);
-            let until = deadline::after(since, self.deadline) + self.cutter.extension();
+            let until = deadline::after(since, self.deadline) + self.splitter.extension();
             let read = self.stream.read_chunk(READ, true);
             let read = tokio::time::timeout_at(until, read);
             let chunk = read.await.map_err(|_| FrameError::Slow)??;
@@ -210,7 +210,7 @@ impl Frames {
             self.stream.read_chunk(READ, true).await?
         };
         let Some(chunk) = chunk else { return Ok(false) };
-        self.cutter.add(chunk.bytes);
+        self.splitter.add(chunk.bytes);
         Ok(true)
     }
 
@@ -245,16 +245,16 @@ mod tests {
         let sent: [&[u8]; 4] = [b"a", b"two words", b"x", &[7; 300]];
         let bytes = stream_of(&sent);
         for step in 1..=bytes.len() {
-            let mut cutter = Cutter::new(300);
+            let mut splitter = FrameSplitter::new(300);
             let mut seen = Vec::new();
             for chunk in bytes.chunks(step) {
-                cutter.add(Bytes::copy_from_slice(chunk));
-                while let Some(frame) = cutter.next().expect("well formed") {
+                splitter.add(Bytes::copy_from_slice(chunk));
+                while let Some(frame) = splitter.next().expect("well formed") {
                     seen.push(frame.to_vec());
                 }
             }
             assert_eq!(seen, sent, "in steps of {step}");
-            assert!(!cutter.is_inside());
+            assert!(!splitter.is_inside());
         }
     }
 
@@ -263,12 +263,12 @@ mod tests {
     #[test]
     fn any_bytes_are_cut_into_the_same_frames() {
         let cut = |bytes: &[u8], step: usize| {
-            let mut cutter = Cutter::new(40);
+            let mut splitter = FrameSplitter::new(40);
             let (mut frames, mut error) = (Vec::new(), None);
             for chunk in bytes.chunks(step) {
-                cutter.add(Bytes::copy_from_slice(chunk));
+                splitter.add(Bytes::copy_from_slice(chunk));
                 loop {
-                    match cutter.next() {
+                    match splitter.next() {
                         Ok(Some(frame)) => frames.push(frame),
                         Ok(None) => break,
                         Err(why) => {
@@ -297,38 +297,41 @@ mod tests {
 
     #[test]
     fn a_length_over_the_limit_is_refused_before_its_bytes_are_kept() {
-        let mut cutter = Cutter::new(100);
-        cutter.add(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff]));
-        assert!(matches!(cutter.next(), Err(FrameError::Oversize(u32::MAX))));
-        assert_eq!(cutter.partial.capacity(), 0);
+        let mut splitter = FrameSplitter::new(100);
+        splitter.add(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff]));
+        assert!(matches!(
+            splitter.next(),
+            Err(FrameError::Oversize(u32::MAX))
+        ));
+        assert_eq!(splitter.partial.capacity(), 0);
     }
 
     #[test]
     fn a_frame_of_no_bytes_is_refused() {
-        let mut cutter = Cutter::new(100);
-        cutter.add(Bytes::from_static(&[0, 0, 0, 0]));
-        assert!(matches!(cutter.next(), Err(FrameError::Empty)));
+        let mut splitter = FrameSplitter::new(100);
+        splitter.add(Bytes::from_static(&[0, 0, 0, 0]));
+        assert!(matches!(splitter.next(), Err(FrameError::Empty)));
     }
 
     #[test]
     fn a_long_frame_has_all_its_room_before_much_of_it_would_be_moved() {
-        let mut cutter = Cutter::new(1 << 30);
-        cutter.add((64_u32 << 10).to_le_bytes().to_vec().into());
+        let mut splitter = FrameSplitter::new(1 << 30);
+        splitter.add((64_u32 << 10).to_le_bytes().to_vec().into());
         for _ in 0..2 {
-            assert!(matches!(cutter.next(), Ok(None)));
-            cutter.add(vec![7; 4000].into());
+            assert!(matches!(splitter.next(), Ok(None)));
+            splitter.add(vec![7; 4000].into());
         }
-        assert!(matches!(cutter.next(), Ok(None)));
-        assert_eq!(cutter.partial.capacity(), PREFIX + (64 << 10));
+        assert!(matches!(splitter.next(), Ok(None)));
+        assert_eq!(splitter.partial.capacity(), PREFIX + (64 << 10));
     }
 
     #[test]
     fn a_large_length_alone_allocates_nothing_ahead() {
-        let mut cutter = Cutter::new(1 << 30);
+        let mut splitter = FrameSplitter::new(1 << 30);
         let mut start = (1u32 << 30).to_le_bytes().to_vec();
         start.push(1);
-        cutter.add(start.into());
-        assert!(matches!(cutter.next(), Ok(None)));
-        assert!(cutter.partial.capacity() < 1 << 10);
+        splitter.add(start.into());
+        assert!(matches!(splitter.next(), Ok(None)));
+        assert!(splitter.partial.capacity() < 1 << 10);
     }
 }

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use consensus_core::{DecodeError, NodeId, Wire};
 use std::{marker::PhantomData, pin::Pin};
 
-/// Takes messages from peers.
+/// Receives messages from peers.
 pub trait Inbound<M>: Clone + Send + Sync + 'static {
-    /// A message of `bytes` encoded bytes from a node whose identity has been verified. While this
-    /// waits nothing more is read from that peer's stream, and in the end the peer itself waits.
+    /// Handles a message of `bytes` encoded bytes from an authenticated node. While this waits,
+    /// nothing more is read from the peer's stream, which eventually applies backpressure to the
+    /// peer.
     fn receive(&self, from: NodeId, message: M, bytes: usize) -> impl Future<Output = ()> + Send;
 
     /// The connection to a node is lost. Must not block.
@@ -19,15 +20,15 @@ pub trait Inbound<M>: Clone + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) enum Delivered {
     All,
-    /// A later run of the sender is known; the rest was dropped.
+    /// The sender has restarted, so this many remaining frames were dropped.
     Stale(usize),
 }
 
 type Delivery<'a> = Pin<Box<dyn Future<Output = Result<Delivered, DecodeError>> + Send + 'a>>;
 
-/// A group whose type of message is hidden.
+/// A group's message handler with the message type erased.
 pub(crate) trait Deliver: Send + Sync + 'static {
-    /// Decodes and hands over, emptying `frames`. One future for all of them.
+    /// Decodes and delivers all `frames` with a single future, and empties the vector.
     fn deliver<'a>(&'a self, peer: &'a Peer, run: u64, frames: &'a mut Vec<Bytes>) -> Delivery<'a>;
 
     fn unreachable(&self, node: NodeId);
@@ -54,7 +55,8 @@ impl<M: Wire + Send + 'static, I: Inbound<M>> Deliver for Typed<M, I> {
             while let Some(frame) = frames.next() {
                 let bytes = frame.len();
                 let message = M::decode(frame)?;
-                // Looked at for every message: the node may have restarted while we waited.
+                // Check every message, because the peer may have restarted during the previous
+                // await.
                 if !peer.is_current(run) {
                     return Ok(Delivered::Stale(1 + frames.len()));
                 }

@@ -1,4 +1,4 @@
-//! The transport of one group: what a node's runtime sends with.
+//! The sending side of one group's transport.
 
 use crate::transport::flusher::{self, Touched};
 use crate::transport::peer::{CLASSES, Peer, place};
@@ -13,15 +13,15 @@ use std::{
     time::Duration,
 };
 
-/// Sends a group's messages to peers; implements [`Transport`].
+/// Sends a group's messages to its peers. Implements [`Transport`].
 ///
-/// A message is encoded once, into the peer's bounded queue of its class; [`flush`](Transport::flush)
-/// writes each queue straight into its stream. Messages to a peer that is not connected are dropped
-/// and counted.
+/// A message is encoded once, into the peer's bounded queue for its class.
+/// [`flush`](Transport::flush) writes each queue directly to its stream. Messages to a disconnected
+/// peer are dropped and counted.
 pub struct Peers<M> {
     shared: Arc<Shared>,
     group: GroupId,
-    /// Peers and places of queues that were written to since the last flush.
+    /// The peers and queues that were written to since the last flush.
     touched: Vec<Touched>,
     message: PhantomData<fn(M)>,
 }
@@ -48,19 +48,19 @@ impl<M> Peers<M> {
         &self.shared
     }
 
-    /// None where no such node is known.
+    /// Returns `None` for an unknown node.
     pub(crate) fn peer(&mut self, node: NodeId) -> Option<Arc<Peer>> {
         touch(&mut self.touched, &self.shared, node).map(|(peer, _)| Arc::clone(peer))
     }
 
-    /// As [`flush`](Transport::flush), once other groups have queued their messages too.
+    /// Like [`flush`](Transport::flush), but deferred so that other groups can add their messages.
     pub(crate) fn flush_together(&mut self) {
         self.shared.flusher.add(&mut self.touched);
     }
 }
 
 fn touch<'a>(all: &'a mut Vec<Touched>, shared: &Shared, to: NodeId) -> Option<&'a mut Touched> {
-    // A handful of peers: looking through them costs less than anything cleverer.
+    // A linear search is fastest for a handful of peers.
     if let Some(at) = all.iter().position(|(peer, _)| peer.node == to) {
         return all.get_mut(at);
     }
@@ -69,7 +69,8 @@ fn touch<'a>(all: &'a mut Vec<Touched>, shared: &Shared, to: NodeId) -> Option<&
 }
 
 impl<M: Wire> Peers<M> {
-    /// Queues a message, or drops and counts it. False, and neither is done, when it has more bytes than `room`.
+    /// Queues a message, or drops and counts it. Returns false, and does neither, if it is larger
+    /// than `room`.
     pub(crate) fn queue(&mut self, to: NodeId, message: &M, room: Option<usize>) -> bool {
         let group = self.group;
         let stats = &self.shared.stats;
@@ -126,7 +127,7 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
         );
     }
 
-    /// A connection has a task that makes packets of what its streams were given.
+    /// Each connection has its own task that turns stream data into packets.
     fn is_carried(&self) -> bool {
         true
     }

@@ -1,5 +1,4 @@
-//! The view of its group that a node sends to its clients unasked: the leader, and the addresses of
-//! the members.
+//! The view of its group that a node pushes to clients: the leader and the members' addresses.
 
 use crate::transport::host_address::HostAddress;
 use consensus_core::{DecodeError, Decoder, Epoch, Field, Index, NodeId};
@@ -8,11 +7,11 @@ use std::collections::BTreeMap;
 /// The leader of a group and the addresses of its members, as one node knows them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct GroupView {
-    /// The authority under which `leader` leads; zero where the contract has none.
+    /// The leader's epoch. Zero if the contract has no epochs.
     pub(crate) epoch: Epoch,
-    /// None while an election is on, and where no node decides for the others.
+    /// `None` during an election, and for leaderless protocols.
     pub(crate) leader: Option<NodeId>,
-    /// The log entry of this membership; zero for the founders.
+    /// The log index of this membership. Zero for the initial members.
     pub(crate) index: Index,
     /// All members, learners included.
     pub(crate) members: BTreeMap<NodeId, Vec<HostAddress>>,
@@ -37,7 +36,7 @@ impl Field for GroupView {
             Index::take(input)?,
         );
         let members = <Vec<(NodeId, Vec<String>)> as Field>::take(input)?;
-        // What a later version writes and this one cannot read is no address for this one.
+        // Skip address formats of later releases that this one cannot parse.
         let read = |addresses: Vec<String>| {
             let addresses = addresses.iter();
             addresses.filter_map(|text| text.parse().ok()).collect()

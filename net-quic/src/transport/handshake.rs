@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 use std::{fmt, time::Duration};
 use tokio::time::timeout;
 
-/// Why a connection is of no use. Its counter is also the code that the other side sees.
+/// The reason for closing a connection. Its counter also determines the QUIC close code.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) counter: Counter,
@@ -24,7 +24,7 @@ impl Refused {
         Self { counter, why }
     }
 
-    /// Closes the connection and logs that, at most once a minute a peer.
+    /// Closes the connection, counts the reason, and logs it at most once per minute and peer.
     pub(crate) fn close(&self, connection: &Connection, stats: &Stats, who: impl fmt::Display) {
         self.tell(connection);
         stats.refuse(self.counter, who, &self.why);
@@ -46,7 +46,7 @@ impl From<FrameError> for Refused {
             FrameError::Lost(_) => Counter::PeersLost,
         };
         let why = match error {
-            // Its own text is "connection lost", without the cause.
+            // The error's own message is "connection lost", without the cause.
             FrameError::Lost(ReadError::ConnectionLost(cause)) => cause.to_string(),
             error => error.to_string(),
         };
@@ -54,46 +54,46 @@ impl From<FrameError> for Refused {
     }
 }
 
-/// A connection whose two ends have identified each other.
+/// A connection that has completed the handshake.
 #[derive(Debug)]
-pub(crate) struct Settled {
+pub(crate) struct Established {
     pub(crate) name: Name,
     pub(crate) hello: Hello,
-    /// What this node has said about the first group having added it.
-    pub(crate) said: Admission,
+    /// The kind of claim that this node sent in its own hello.
+    pub(crate) sent_claim: Admission,
     pub(crate) version: u8,
-    /// The stream of the hellos; clients go on with it.
+    /// The stream that carried the hellos. Clients keep using it for requests.
     pub(crate) send: SendStream,
     pub(crate) frames: Frames,
 }
 
-/// The certificates that the other end has shown; empty when none.
+/// The certificate chain that the remote end presented, if any.
 pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
     let identity = connection.peer_identity();
     let chain = identity.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
-/// What the other end's certificate says. The chain has been verified by TLS; here it is bound to
-/// the connection, once.
+/// Reads the remote end's name from its certificate, and checks the cluster ID. TLS has already
+/// verified the chain.
 pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, Refused> {
     let unnamed = |why: String| Refused::new(Counter::UnnamedCertificate, why);
     let chain = chain(connection);
     let first = chain
         .first()
-        .ok_or_else(|| unnamed("no certificate was shown".into()))?;
+        .ok_or_else(|| unnamed("no certificate was presented".into()))?;
     let name = Name::of(first).map_err(|error| unnamed(error.to_string()))?;
     if name.cluster != ours.cluster {
-        let why = format!("the certificate is of cluster {}", name.cluster);
+        let why = format!("the certificate belongs to cluster {}", name.cluster);
         return Err(Refused::new(Counter::WrongCluster, why));
     }
     Ok(name)
 }
 
-/// Judges a hello against the certificate.
-fn judge(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, Refused> {
+/// Checks a hello against the certificate, and returns the negotiated wire version.
+fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, Refused> {
     if hello.cluster != ours.cluster {
-        let why = format!("the hello is of cluster {}", hello.cluster);
+        let why = format!("the hello names cluster {}", hello.cluster);
         return Err(Refused::new(Counter::WrongCluster, why));
     }
     let claimed = match name.role {
@@ -146,13 +146,13 @@ async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, Re
             return Err(Refused::new(Counter::PeersLost, error.to_string()));
         }
         Err(FrameError::Oversize(length)) => {
-            let why = format!("a first frame of {length} bytes is no hello");
+            let why = format!("a first frame of {length} bytes is too large for a hello");
             return Err(Refused::new(Counter::OversizeFrame, why));
         }
         Err(error) => return Err(bad(format!("instead of a hello: {error}"))),
     };
     let mut hello =
-        Hello::decode(&frame).ok_or_else(|| bad("the first frame is no hello".into()))?;
+        Hello::decode(&frame).ok_or_else(|| bad("the first frame is not a hello".into()))?;
     if let Some(entry) = &mut hello.readmitted {
         let frame = frames.one().await?.unwrap_or_default();
         let bytes = frame[..].try_into();
@@ -181,18 +181,18 @@ fn lost(error: quinn::ConnectionError) -> Refused {
     Refused::new(Counter::PeersLost, error.to_string())
 }
 
-/// The dialer's side: sends its hello, then waits for the other. `dialled` is the node that was
-/// meant.
+/// The dialer's side of the handshake: sends its hello, then waits for the reply. `dialled` is the
+/// node that it expects.
 pub(crate) async fn dialled(
     connection: &Connection,
     ours: &Hello,
     limits: &Limits,
     dialled: NodeId,
-) -> Result<Settled, Refused> {
+) -> Result<Established, Refused> {
     let name = name(connection, ours)?;
     if name.role != Role::Node(dialled) {
         let why = format!(
-            "node {dialled} was dialled, and a certificate of {} shown",
+            "dialed node {dialled}, but got a certificate of {}",
             name.role
         );
         return Err(Refused::new(Counter::IdentityMismatch, why));
@@ -202,47 +202,48 @@ pub(crate) async fn dialled(
         write_hello(&mut send, ours).await?;
         let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        settle(name, hello, ours, send, frames, limits)
+        establish(name, hello, ours, send, frames, limits)
     })
     .await
 }
 
-/// The side that was dialled: waits for the dialer's hello before it sends its own. The dialer takes that for a welcome, so
-/// `admit` decides before.
+/// The listener's side of the handshake: reads the dialer's hello, then sends its own. The dialer
+/// treats that reply as acceptance, so `admit` runs first.
 pub(crate) async fn accepted<T>(
     connection: &Connection,
     name: Name,
     ours: &Hello,
     limits: &Limits,
     admit: impl FnOnce() -> Result<T, Refused>,
-) -> Result<(Settled, T), Refused> {
+) -> Result<(Established, T), Refused> {
     within(limits.handshake_deadline, async {
         let (send, recv) = connection.accept_bi().await.map_err(lost)?;
         let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        let mut settled = settle(name, hello, ours, send, frames, limits)?;
-        // Told before the stream goes, whose end would come first: the dialer would report that.
+        let mut established = establish(name, hello, ours, send, frames, limits)?;
+        // Close with the reason before the stream is dropped. Otherwise the dialer would see the
+        // end of the stream first, and report that.
         let admitted = admit().inspect_err(|refused| refused.tell(connection))?;
-        write_hello(&mut settled.send, ours).await?;
-        Ok((settled, admitted))
+        write_hello(&mut established.send, ours).await?;
+        Ok((established, admitted))
     })
     .await
 }
 
-fn settle(
+fn establish(
     name: Name,
     hello: Hello,
     ours: &Hello,
     send: SendStream,
     mut frames: Frames,
     limits: &Limits,
-) -> Result<Settled, Refused> {
-    let version = judge(name, &hello, ours)?;
+) -> Result<Established, Refused> {
+    let version = check_hello(name, &hello, ours)?;
     frames.expect(limits.frame_bytes_max, limits.frame_deadline);
-    Ok(Settled {
+    Ok(Established {
         name,
         hello,
-        said: ours.admission(),
+        sent_claim: ours.admission(),
         version,
         send,
         frames,
@@ -259,14 +260,15 @@ mod tests {
     };
     use consensus_core::{Boot, ClusterId, DiskId};
 
-    /// Several tasks notice that a connection is lost, and each may be the first to say why.
+    /// Several tasks notice a lost connection, and any of them may report it first.
     #[test]
     fn a_stream_whose_connection_is_lost_tells_the_cause() {
         let lost = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
         assert_eq!(Refused::from(FrameError::Lost(lost)).why, "timed out");
     }
 
-    /// A client that has the node's hello sends its calls, and loses them when it is refused then.
+    /// A client sends requests as soon as it has the node's hello, and would lose them if it were
+    /// rejected afterwards.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn nothing_is_sent_before_it_is_decided_who_is_admitted() {
         let (cluster, node, limits) = (ClusterId(7), NodeId(1), Limits::default());
@@ -300,7 +302,7 @@ mod tests {
                 if sent() > 0 {
                     break;
                 }
-                // Other threads send what has been written.
+                // Give other threads time to send anything that has been written.
                 std::thread::sleep(Duration::from_millis(1));
             }
             Ok(sent())

@@ -1,4 +1,4 @@
-//! The hello: the first frame of a connection, before which nothing else is read.
+//! The hello: the first frame that each end sends on a connection.
 
 use bytes::{Buf, BufMut, Bytes};
 use consensus_core::{
@@ -10,7 +10,8 @@ use std::ops::RangeInclusive;
 const MAGIC: [u8; 8] = *b"cnsnsus1";
 const LENGTH: usize = 8 + 16 + 2 + 16 + 4 + 1 + 1 + 4;
 
-/// The sender, and its versions. Of a client only cluster, versions and frame limit count.
+/// The sender's identity and wire versions. For a client, only the cluster, versions and frame
+/// limit matter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Hello {
     pub(crate) cluster: ClusterId,
@@ -21,11 +22,11 @@ pub(crate) struct Hello {
     pub(crate) frame_bytes_max: u32,
     /// The disk was added after bootstrap, and holds everything that earlier disks acknowledged.
     pub(crate) joined: bool,
-    /// The index of a committed membership that means this disk. Only if the node has `joined`. The
-    /// index follows in a frame of its own: [`decode`](Self::decode) gives zero.
+    /// The index of a committed membership that lists this disk. Set only if the node has `joined`.
+    /// The index follows in a separate frame, so [`decode`](Self::decode) returns zero for it.
     pub(crate) readmitted: Option<Index>,
-    /// The rest of the sender's [`Claim`]. It follows in a frame of its own, after the index:
-    /// [`decode`](Self::decode) gives the default.
+    /// The rest of the sender's [`Claim`]. It follows in a separate frame after the index, so
+    /// [`decode`](Self::decode) returns the default for it.
     pub(crate) details: Option<ClaimDetails>,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct ClaimDetails {
 
 impl ClaimDetails {
     const LOG_BYTES: usize = 2 + 8;
-    /// The longest frame: a machine has one log for each shard.
+    /// The largest frame: a node has one log per shard.
     pub(crate) const BYTES_MAX: u32 = (1 + Members::MAX * Self::LOG_BYTES) as u32;
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -66,15 +67,15 @@ impl ClaimDetails {
     }
 }
 
-// A hello never changes its size, so these flags are high bits of the newest version. A release that
-// does not know a flag takes the lower of the two newest versions, which is its own, and does not
-// read the frame that the flag announces.
+// A hello has a fixed size, so these flags are high bits of the newest-version byte. A release that
+// does not know a flag sees a very high version, negotiates its own, and does not read the frame
+// that the flag announces.
 const JOINED: u8 = 1 << 7;
 /// A frame with an index follows.
 const READMITTED: u8 = JOINED | 1 << 6;
 /// A frame with [`ClaimDetails`] follows.
 const DETAILS: u8 = 1 << 5;
-/// The wire version that brought [`DETAILS`].
+/// The wire version that introduced [`DETAILS`].
 const DETAILS_SINCE: u8 = 5;
 
 /// The kind of claim that a hello makes.
@@ -104,7 +105,7 @@ impl Hello {
         }
     }
 
-    /// What the sender says about its disk.
+    /// The sender's claim about its disk.
     pub(crate) fn claim(&self) -> Claim {
         let details = self.details.clone().unwrap_or_default();
         let standing = match (self.joined, details.is_joining) {
@@ -127,7 +128,7 @@ impl Hello {
         }
     }
 
-    /// Its bytes, without a length: it never changes its size, in no version.
+    /// Encodes the hello without a length prefix. The size is the same in every wire version.
     pub(crate) fn encode(&self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         let mut out = &mut bytes[..];
@@ -148,7 +149,7 @@ impl Hello {
         bytes
     }
 
-    /// Reads a hello; `None` for anything else.
+    /// Decodes a hello. Returns `None` for any other bytes.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut input = bytes.clone();
         if input.len() != LENGTH || input.split_to(8)[..] != MAGIC {
@@ -159,7 +160,8 @@ impl Hello {
         let (oldest, newest) = (input.get_u8(), input.get_u8());
         let is_readmitted = newest & READMITTED == READMITTED;
         let mut marks = if is_readmitted { READMITTED } else { JOINED };
-        // A peer that speaks only versions as high as the flag is rejected for that, and not waited for.
+        // If even the oldest version is that high, the bit is not a flag. Reject the peer for its
+        // version instead of waiting for a frame.
         let has_details = newest & DETAILS != 0 && oldest < DETAILS;
         marks |= if has_details { DETAILS } else { 0 };
         Some(Self {
@@ -175,17 +177,17 @@ impl Hello {
         })
     }
 
-    /// Whether the sender would say that it has `joined`. The first release, which speaks the first version alone, does not
-    /// know of it.
+    /// Whether the sender's release can set `joined`. Release 0.1.0, with only wire version 1,
+    /// cannot.
     pub(crate) const fn says_joined(&self) -> bool {
         *self.versions.end() > 1
     }
 
-    /// Its length as a frame's payload.
+    /// The encoded length.
     pub(crate) const BYTES: u32 = LENGTH as u32;
 }
 
-/// The newest version that both speak.
+/// The newest wire version that both ends support.
 pub(crate) fn common(ours: &RangeInclusive<u8>, theirs: &RangeInclusive<u8>) -> Option<u8> {
     let newest = *ours.end().min(theirs.end());
     (newest >= *ours.start().max(theirs.start())).then_some(newest)
@@ -244,7 +246,7 @@ mod tests {
         }
     }
 
-    /// It reads every byte as a number, and would send frames up to a limit that it misread.
+    /// Release 0.1.0 knows no flags, and would send oversized frames if it misread the limit.
     #[test]
     fn the_first_release_reads_the_same_limit_and_version_from_a_node_that_has_joined() {
         let bytes = hello().encode();
@@ -266,7 +268,7 @@ mod tests {
         assert_eq!(Hello::decode(&bytes.into()), None);
     }
 
-    /// Fuzzed: bytes are a hello exactly when they are what that hello writes.
+    /// Fuzz test: any bytes that decode as a hello re-encode to the same bytes.
     #[test]
     fn any_bytes_are_a_hello_or_none() {
         let check = |bytes: &[u8]| {

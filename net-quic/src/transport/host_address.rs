@@ -1,4 +1,4 @@
-//! Addresses at which others reach a node: an IP address or a host name, and a port.
+//! A node's advertised address: an IP address or a host name, and a port.
 
 use consensus_core::text::visible;
 use std::{
@@ -10,13 +10,14 @@ use std::{
 
 /// The longest host name [RFC 1035 §2.3.4].
 const NAME_BYTES_MAX: usize = 253;
-/// The longest part of one between two dots.
+/// The longest label of a host name.
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Where others reach a node: `10.0.0.1:7000`, `[2001:db8::1]:7000` or `node-1.example.org:7000`.
+/// A node's advertised address, such as `10.0.0.1:7000`, `[2001:db8::1]:7000` or
+/// `node-1.example.org:7000`.
 ///
-/// A host name is resolved each time that a connection is made, so a node may move behind its name. An
-/// address that no node can be reached at, such as `0.0.0.0:7000`, is refused when the value is made.
+/// A host name is resolved for each new connection, so a node can move without changing its name.
+/// Addresses that cannot be dialed, such as `0.0.0.0:7000`, are rejected on construction.
 ///
 /// ```
 /// use net_quic::HostAddress;
@@ -36,24 +37,24 @@ enum Host {
     Name(Arc<str>, u16),
 }
 
-/// Why a text or a socket address cannot be that of a node.
+/// Why a string or socket address is not a valid [`HostAddress`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// It holds no port.
+    /// The port is missing.
     #[error(
         "`{0}` has no port: write 10.0.0.1:7000, [2001:db8::1]:7000 or node-1.example.org:7000"
     )]
     NoPort(String),
-    /// The port is no number from 1 to 65535.
+    /// The port is not a number from 1 to 65535.
     #[error("`{0}` has no port that can be reached: it must be a number from 1 to 65535")]
     Port(String),
-    /// Every address of a machine at once: a node can listen there, and no other node can reach it there.
+    /// A wildcard address, which a node can listen on but not be dialed at.
     #[error(
         "`{0}` is an address to listen at, not one to reach a node at: write the machine's own address or name"
     )]
     Unspecified(SocketAddr),
-    /// An address of many machines.
+    /// A multicast or broadcast address.
     #[error("`{0}` is an address of many machines: write the node's own address or name")]
     Many(SocketAddr),
     /// Neither an IP address nor a host name.
@@ -61,7 +62,7 @@ pub enum AddressError {
     Malformed(String),
 }
 
-/// An IPv4 address as such, also where a socket of IPv6 serves both.
+/// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
@@ -76,7 +77,7 @@ impl HostAddress {
         }
     }
 
-    /// The socket address; none when it is a host name, which has to be resolved.
+    /// The socket address, or `None` for a host name.
     #[must_use]
     pub const fn socket(&self) -> Option<SocketAddr> {
         match &self.0 {
@@ -85,7 +86,7 @@ impl HostAddress {
         }
     }
 
-    /// The host name; none when it is an IP address.
+    /// The host name, or `None` for an IP address.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match &self.0 {
@@ -102,7 +103,7 @@ impl TryFrom<SocketAddr> for HostAddress {
         if address.port() == 0 {
             return Err(AddressError::Port(address.to_string()));
         }
-        // An IPv4 address may be mapped into IPv6, from a socket that serves both.
+        // A dual-stack socket reports IPv4 addresses mapped into IPv6.
         let ip = address.ip().to_canonical();
         if ip.is_unspecified() {
             return Err(AddressError::Unspecified(address));
@@ -140,8 +141,8 @@ impl FromStr for HostAddress {
     }
 }
 
-/// Whether it may be a host name. The last part holds a letter: `10.0.1` is an address cut short, which
-/// some resolvers would take for another one.
+/// Whether `name` is a valid host name. The last label must not be all digits: some resolvers would
+/// read the truncated address `10.0.1` as a different one.
 fn is_name(name: &str) -> bool {
     let whole = name.strip_suffix('.').unwrap_or(name);
     let is_label = |label: &str| {
@@ -215,7 +216,7 @@ mod tests {
         }
     }
 
-    /// Fuzzed: what is taken survives being written and read.
+    /// Fuzz test: any accepted address round-trips through its text form.
     #[test]
     fn any_text_is_an_address_or_none() {
         bolero::check!().for_each(|bytes: &[u8]| {

@@ -1,8 +1,10 @@
-//! The transport of one of a host's groups, which shares the queues to the other nodes with the rest.
+//! The transport of one of a host's groups, which share the send queues to each peer.
 //!
-//! A queue has room for what one group has under way. Groups that catch up together have that much each, and a follower can
-//! use nothing that comes after a dropped message: on a slow link they would send the same entries again and again. So long
-//! messages wait with their group while the queue is half full. They are not encoded yet, and share their bytes with the log.
+//! A queue is sized for the in-flight data of one group, so groups that catch up together would
+//! overflow it. A follower cannot use anything after a dropped message, and on a slow link they
+//! would resend the same entries indefinitely. Each group therefore holds back its large messages
+//! while the queue is more than half full. Held messages are not encoded yet, and share their bytes
+//! with the log.
 
 use crate::transport::{
     group_peers::Peers,
@@ -13,31 +15,34 @@ use consensus_core::{NodeId, Wire, runtime::Transport};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Long messages wait while more than so many eighths of a queue are taken.
+/// Large messages are held back while a queue is more than this many eighths full.
 const CROWDED: usize = 4;
-/// Up to here a group may add one message when none of its own has left for [`OVERDUE`].
+/// Up to this fill level, a group that has sent nothing for [`OVERDUE`] may add one message.
 const CROWDED_FOR_ALL: usize = 6;
 const OVERDUE: Duration = Duration::from_millis(200);
-/// A message of at most so many bytes, such as an acknowledgement, goes into a crowded queue too.
+/// Messages up to this size, such as acknowledgements, are queued at any fill level.
 const SHORT: usize = 1 << 10;
-/// So many messages of a group wait for one queue at most; then the oldest is dropped. More than a leader has under way.
+/// The most messages that a group holds per queue before the oldest is dropped. It exceeds a
+/// leader's in-flight limit.
 const HELD_MAX: usize = 1024;
 
-/// Sends a group's messages together with those of other groups.
+/// Sends a group's messages, batched with those of other groups.
 pub(crate) struct HostPeers<M> {
     peers: Peers<M>,
-    /// Almost always empty. Invariant: each has a message, and a queue of its own.
+    /// Usually empty. Each entry has at least one message, and there is at most one entry per
+    /// queue.
     held: Vec<Held<M>>,
 }
 
-/// Messages that wait for room in a queue, in order.
+/// Messages that wait for space in one queue, in order.
 struct Held<M> {
     peer: Arc<Peer>,
     place: usize,
-    /// Of the queue's stream. They are lost with it, as what is in the queue is.
+    /// The epoch of the queue's stream. Held messages are dropped with that stream, like queued
+    /// ones.
     epoch: u64,
     messages: VecDeque<M>,
-    /// When one has last left, or the first has come.
+    /// When a message was last released, or the first one was held.
     since: Instant,
 }
 
@@ -54,7 +59,7 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
         Self { peers, held }
     }
 
-    /// Moves held messages into their queues, as far as these have room.
+    /// Moves held messages into their queues while these have space.
     fn release(&mut self) {
         let peers = &mut self.peers;
         self.held.retain_mut(|held| {
@@ -64,7 +69,8 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
                 peers.shared().stats.add(Counter::DroppedUnreachable, lost);
                 return false;
             }
-            // Room comes all at once, and groups that flush more often would always take it first.
+            // Space frees up in bursts, so without this, groups that flush more often would always
+            // take it first.
             let mut eighths = match held.since.elapsed() >= OVERDUE {
                 true => CROWDED_FOR_ALL,
                 false => CROWDED,
@@ -81,7 +87,8 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
 impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
         if self.held.iter().any(Held::is_lost) {
-            // This one is for the next connection.
+            // Discard messages of the lost connection first, so that this one is not dropped with
+            // them.
             self.release();
         }
         let place = place(message.class());
@@ -108,8 +115,9 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
         }
     }
 
-    /// A leader with messages under way comes here with every heartbeat at the latest. The flusher waits for all groups, so a node
-    /// gains nothing by waiting for it: [`is_carried`](Transport::is_carried) is false.
+    /// A leader with messages in flight calls this at least once per heartbeat. The flusher waits
+    /// for all groups, so yielding to it gains nothing, and [`is_carried`](Transport::is_carried)
+    /// is false.
     fn flush(&mut self) {
         self.release();
         self.peers.flush_together();
@@ -151,7 +159,7 @@ mod tests {
         Message::Entries { number, bytes }
     }
 
-    /// Notes the numbers that arrive, once it is allowed to read.
+    /// Records the numbers that arrive, once it is allowed to read.
     #[derive(Clone)]
     struct Reader(watch::Receiver<bool>, Arc<Mutex<Vec<u64>>>);
 
@@ -164,7 +172,8 @@ mod tests {
         fn unreachable(&self, _: NodeId) {}
     }
 
-    /// Node 1 with eight groups, and a queue for 16 long messages to node 2, which does not read yet.
+    /// Node 1 with eight groups and a queue for 16 large messages to node 2, which does not read
+    /// yet.
     struct Link {
         nodes: [Endpoint; 2],
         groups: Vec<(HostPeers<Message>, Reader)>,
@@ -202,12 +211,12 @@ mod tests {
         }
     }
 
-    /// All but the last queueful was dropped, and what was left came after a gap.
+    /// Otherwise only the last queueful would arrive, after a gap that makes it useless.
     #[tokio::test]
     async fn groups_that_send_more_together_than_the_queue_takes_lose_nothing() {
         let mut link = Link::new().await;
         for (peers, _) in &mut link.groups {
-            // Short ones between them pass none.
+            // The small messages in between must not overtake.
             (0..16).for_each(|number| peers.send(TWO, message(number, LONG >> (number % 2 * 8))));
             peers.flush();
         }
@@ -247,7 +256,7 @@ mod tests {
         assert_eq!(link.count(Counter::SentLog), queued + 1);
     }
 
-    /// The next connection may be to another run of the node, or to another disk.
+    /// The next connection may lead to another incarnation or disk of the node.
     #[tokio::test]
     async fn what_waits_is_lost_with_the_connection() {
         let mut link = Link::new().await;
@@ -255,7 +264,7 @@ mod tests {
         let queued = link.count(Counter::SentLog);
         let peer = link.groups[0].0.peers.peer(TWO).unwrap();
         peer.connection().unwrap().close(0_u32.into(), b"");
-        until("they are connected anew", || {
+        until("they have reconnected", || {
             link.count(Counter::PeersConnected) > 1
         })
         .await;

@@ -1,24 +1,24 @@
-//! How a node became a member, which its hello tells its peers.
+//! How a node became a member. Its hello reports this to its peers.
 
 use consensus_core::{DiskId, Index, admission::OwnDisk};
 
-/// How a node became a member of its group. It has to be given, and be the same, at each of its starts.
+/// How a node became a member of its group. Must be the same at each of its starts.
 ///
-/// Only groups with a replicated log accept new members, and shards readmit their founders: see
-/// [`Management`](consensus_core::runtime::Management). A new member follows at first, and votes when
-/// the log says so.
+/// Only groups with a replicated log accept new members, and shards readmit only their initial
+/// members: see [`Management`](consensus_core::runtime::Management). A new member starts as a
+/// learner, and votes once the log promotes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Joins {
-    /// It is one of those that founded it.
+    /// The node is an initial member.
     #[default]
     Founds,
-    /// The group has never had a node of this number. It may start before the group adds it.
+    /// The group has never had a node with this ID. The node may start before the group adds it.
     New,
-    /// The group has had a node of this number, whose disk is lost or damaged. That one was
-    /// [removed](consensus_core::runtime::Management::remove); then this one, with a disk newly
-    /// [formatted](crate::node::init), was [added as a learner](consensus_core::runtime::Management::add_learner),
-    /// by this entry of the log. If it founded the group alone, name other members among the
-    /// [founders](crate::node::Settings::members).
+    /// The node replaces a member with the same ID whose disk is lost or damaged. That member was
+    /// [removed](consensus_core::runtime::Management::remove), and the log entry at this index
+    /// [added this node as a learner](consensus_core::runtime::Management::add_learner) with a
+    /// newly [formatted](crate::node::init) disk. If the node was the only initial member, list
+    /// other members in [`members`](crate::node::Settings::members).
     ///
     /// The node neither votes nor serves before its log has that entry, and until then only peers
     /// that have the entry accept its connections.
@@ -31,7 +31,7 @@ impl Joins {
         match self {
             Self::Founds => OwnDisk::initial(disk),
             Self::New => OwnDisk::new_node(disk),
-            // A removal precedes the entry, so an index of 1 or less says that it is not known.
+            // A removal precedes the entry, so an index of 1 or less means that it is unknown.
             Self::Again(entry) if entry <= Index(1) => OwnDisk::replacement(disk),
             Self::Again(entry) => OwnDisk::replacement(disk).or_unnamed_from(entry),
         }

@@ -68,14 +68,14 @@ struct Rules {
 
 /// How one packet is delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Fate {
+pub(crate) struct PacketDelivery {
     /// The delay of each copy. All `None` if the packet is lost.
     pub(crate) copies: [Option<Duration>; 2],
     /// Whether the packet may overtake earlier ones.
     pub(crate) overtakes: bool,
 }
 
-impl Fate {
+impl PacketDelivery {
     /// One copy, sent immediately.
     pub(crate) const CLEAN: Self = Self {
         copies: [Some(Duration::ZERO), None],
@@ -178,8 +178,8 @@ impl LinkControl {
     }
 
     /// Decides how one packet to `address` is delivered.
-    pub(crate) fn fate(&self, address: SocketAddr) -> Fate {
-        self.rules().fate(address)
+    pub(crate) fn delivery(&self, address: SocketAddr) -> PacketDelivery {
+        self.rules().delivery(address)
     }
 
     /// Whether packets from `address` are received.
@@ -211,8 +211,8 @@ impl Rules {
             || self.each.values().any(|quality| *quality != perfect)
     }
 
-    fn fate(&mut self, address: SocketAddr) -> Fate {
-        const LOST: Fate = Fate {
+    fn delivery(&mut self, address: SocketAddr) -> PacketDelivery {
+        const LOST: PacketDelivery = PacketDelivery {
             copies: [None, None],
             overtakes: false,
         };
@@ -222,7 +222,7 @@ impl Rules {
             None => self.clients,
         };
         if quality == Quality::default() {
-            return Fate::CLEAN;
+            return PacketDelivery::CLEAN;
         }
         // Always draw the same number of values, so that changing one rate does not affect the
         // other decisions.
@@ -234,7 +234,7 @@ impl Rules {
             let spread = quality.jitter.mul_f64(2.0 * place);
             (quality.delay + spread).saturating_sub(quality.jitter)
         };
-        Fate {
+        PacketDelivery {
             copies: [
                 Some(delay(place)),
                 (doubled < quality.duplication).then(|| delay(again)),
@@ -331,18 +331,20 @@ const UNKNOWN: &str = "known are cut, mute, deaf, isolate, heal, delay, jitter, 
 
 fn parse_node(text: &str) -> Result<NodeId, String> {
     let node = text.parse().ok().filter(|node| *node > 0).map(NodeId);
-    node.ok_or_else(|| format!("`{text}` is no node id"))
+    node.ok_or_else(|| format!("`{text}` is not a node ID"))
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
     const LONGEST: Duration = Duration::from_secs(600);
     let time = consensus_core::quantity::duration(text).ok();
     let time = time.filter(|time| *time <= LONGEST);
-    time.ok_or_else(|| format!("`{text}` is no time up to 600s, such as 20ms, 150us or 1.5s"))
+    time.ok_or_else(|| {
+        format!("`{text}` is not a duration up to 600s, such as 20ms, 150us or 1.5s")
+    })
 }
 
 fn parse_share(text: &str) -> Result<f64, String> {
-    let wrong = || format!("`{text}` is no share from 0% to 100%");
+    let wrong = || format!("`{text}` is not a percentage from 0% to 100%");
     let number: f64 = text.trim_end_matches('%').parse().map_err(|_| wrong())?;
     let share = if text.ends_with('%') {
         number / 100.0
@@ -371,7 +373,7 @@ mod tests {
     }
 
     fn is_lost(link: &LinkControl, to: SocketAddr) -> bool {
-        link.fate(to).copies == [None, None]
+        link.delivery(to).copies == [None, None]
     }
 
     #[test]
@@ -402,7 +404,7 @@ mod tests {
         link.command("isolate").unwrap();
         link.command("heal").unwrap();
         for _ in 0..1000 {
-            let delay = link.fate(node).copies[0].unwrap();
+            let delay = link.delivery(node).copies[0].unwrap();
             assert!((18..=22).contains(&delay.as_millis()), "{delay:?}");
         }
     }
@@ -445,6 +447,6 @@ mod tests {
             assert_eq!(error.command, command);
             assert!(!link.is_active(), "{command}");
         }
-        assert_eq!(link.fate(node), Fate::CLEAN);
+        assert_eq!(link.delivery(node), PacketDelivery::CLEAN);
     }
 }

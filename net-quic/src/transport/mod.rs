@@ -9,14 +9,13 @@
 //!    side of one group), `send_queue`, `connection`, `group` (the receiving side).
 //!    `cluster_settings` and `bootstrap` decide whether a group gets a peer's messages.
 //! 3. Snapshot transfer: `snapshots`, `bulk`.
-//! 4. Serving clients: `call`, `server`, `answers`.
+//! 4. Serving clients: `call`, `server`, `responses`.
 //!
 //! `link` and `emulated` emulate slow and lossy networks, and can be read on their own.
 
 pub(crate) mod accept;
 pub(crate) mod address_book;
 pub(crate) mod admission;
-pub(crate) mod answers;
 pub(crate) mod bootstrap;
 pub(crate) mod bulk;
 pub(crate) mod call;
@@ -47,6 +46,7 @@ pub(crate) mod quic;
 mod quota;
 pub(crate) mod race;
 pub(crate) mod resolver;
+pub(crate) mod responses;
 pub(crate) mod send_queue;
 pub(crate) mod server;
 pub(crate) mod shared;

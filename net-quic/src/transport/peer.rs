@@ -1,9 +1,21 @@
-//! Peers: every node that is or was connected, and which connection to it counts.
+//! The state of each remote node, and the rules that decide whether a new connection from it is
+//! accepted.
+//!
+//! A connection becomes a peer's *current* connection only if all of these hold:
+//!
+//! 1. [`admit`] accepts the disk that the peer claims in its hello. This keeps a blank disk from
+//!    being counted as the member whose votes it has forgotten. On a host each group checks its own
+//!    messages instead: see [`AcceptedDisks`].
+//! 2. The boot number is not lower than one that was seen for the same disk. This rejects a stale
+//!    process, and an old copy of a data directory.
+//! 3. The connection wins the tie-break in [`Peer::adopt_connection`].
+//!
+//! The first check is repeated whenever the membership changes.
 
-use crate::transport::address_book::Whereabouts;
+use crate::transport::address_book::PeerLocation;
 use crate::transport::admission::Admissions;
 use crate::transport::config::Limits;
-use crate::transport::handshake::Settled;
+use crate::transport::handshake::Established;
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
 use crate::transport::last_room::LastRoom;
@@ -20,10 +32,10 @@ use std::sync::{
 };
 use tokio::sync::Notify;
 
-/// One stream a class and direction, in the order of [`Class`].
+/// The message classes in the order of [`Class`]. Each has one stream per direction.
 pub(crate) const CLASSES: [Class; 3] = [Class::Control, Class::Log, Class::Bulk];
 
-/// The place of a class in [`CLASSES`].
+/// The index of a class in [`CLASSES`].
 pub(crate) const fn place(class: Class) -> usize {
     match class {
         Class::Control => 0,
@@ -32,47 +44,49 @@ pub(crate) const fn place(class: Class) -> usize {
     }
 }
 
-/// A node as this one sees it.
+/// A remote node.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) queues: [SendQueue; 3],
-    /// The newest version that both speak.
+    /// The newest wire version that both ends support.
     pub(crate) version: AtomicU8,
-    /// The longest frame that it accepts.
+    /// The largest frame that the peer accepts.
     pub(crate) frame_bytes_max: AtomicU32,
-    /// Its newest [run](run_of). Frames of earlier ones are dropped, even from streams still open.
+    /// The peer's current [incarnation](incarnation_of). Frames of earlier ones are dropped, even
+    /// from streams that are still open.
     run: AtomicU64,
     state: Mutex<ConnectedPeer>,
-    /// Wakes the dialer: the address or the connection has changed.
+    /// Wakes the dialer when the address or the connection changes.
     pub(crate) changed: Notify,
-    /// Held while it is asked.
+    /// The peer's last report of free disk space. Locked while a query is in flight.
     pub(crate) room: tokio::sync::Mutex<Option<LastRoom>>,
 }
 
-/// With which disks a node may connect.
+/// The disks with which a peer may connect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Disks {
-    /// Those that [`admit`] accepts.
+pub(crate) enum AcceptedDisks {
+    /// Disks that [`admit`] accepts.
     OfMember,
-    /// The same, without regard to the disks with which the node has connected before.
+    /// Disks that [`admit`] accepts when the peer's earlier disks are ignored.
     Any,
-    /// Any: each group of a host applies [`admit`] to its own messages. When two machines run under
-    /// one node ID, the one whose disk is better known stays connected, or else the first.
+    /// Any disk, because each group of a host applies [`admit`] to its own messages. If two
+    /// machines use one node ID, the [better known](ConnectedPeer::is_known) disk stays connected,
+    /// or on a tie the first.
     OfGroups,
 }
 
 #[derive(Debug, Default)]
 struct ConnectedPeer {
-    /// Its addresses; none when it is not a member.
-    place: Option<Whereabouts>,
-    /// The disk with which it bootstrapped the group, where that is known.
-    founding: Option<DiskId>,
+    /// The peer's addresses. `None` if it is not a member.
+    place: Option<PeerLocation>,
+    /// The disk with which the peer bootstrapped the group, if known.
+    bootstrap_disk: Option<DiskId>,
     /// The claim in the last hello that was accepted.
     claim: Option<Claim>,
-    /// Its newest incarnation on the disk of that claim.
+    /// The highest boot number seen for the disk of that claim.
     boot: Boot,
-    current: Option<Current>,
+    current: Option<CurrentConnection>,
 }
 
 impl ConnectedPeer {
@@ -80,11 +94,12 @@ impl ConnectedPeer {
         self.claim.as_ref().map(|claim| claim.disk)
     }
 
-    /// Whether `node` may connect with `claim`. `is_free`: it has no open connection.
+    /// Checks whether `node` may connect with `claim`. `is_free` is true if it has no open
+    /// connection.
     fn check_disk(
         &self,
         (node, claim): (NodeId, &Claim),
-        (rosters, accepted): (Option<&[Roster]>, Disks),
+        (rosters, accepted): (Option<&[Roster]>, AcceptedDisks),
         is_free: bool,
     ) -> Result<(), Rejection> {
         let admits = |claim, previous| {
@@ -92,19 +107,19 @@ impl ConnectedPeer {
                 rosters,
                 node,
                 claim,
-                PeerHistory::new(self.founding, previous),
+                PeerHistory::new(self.bootstrap_disk, previous),
             )
         };
         let other = self.claim.as_ref().filter(|it| it.disk != claim.disk);
-        // Of two machines that are both admitted, the connected one stays. Otherwise they would
-        // take turns for ever.
+        // If two machines are both admitted, the connected one stays. Otherwise they would displace
+        // each other forever.
         let displaces = match accepted {
-            Disks::Any => return admit(rosters, node, claim, PeerHistory::default()),
-            Disks::OfMember => {
+            AcceptedDisks::Any => return admit(rosters, node, claim, PeerHistory::default()),
+            AcceptedDisks::OfMember => {
                 admits(claim, self.claim.as_ref())?;
                 other.is_none_or(|other| admits(other, Some(claim)).is_err())
             }
-            Disks::OfGroups => {
+            AcceptedDisks::OfGroups => {
                 other.is_none_or(|other| self.is_known(claim.disk) > self.is_known(other.disk))
             }
         };
@@ -113,66 +128,70 @@ impl ConnectedPeer {
             .ok_or(Rejection::OtherDisk)
     }
 
-    /// Forgets the last claim. Another disk under this node ID counts its incarnations from one.
+    /// Forgets the last claim and its boot number, which restarts at one on another disk. Returns
+    /// the current connection.
     fn forget(&mut self) -> Option<Connection> {
         (self.claim, self.boot) = (None, Boot(0));
         self.current.as_ref().map(|it| it.connection.clone())
     }
 
-    /// How well a disk is known to be the node's: a group lists it, or it is the node's first disk.
+    /// Ranks a disk of this node: first by whether a group lists it, then by whether it is the
+    /// node's first disk.
     fn is_known(&self, disk: DiskId) -> (bool, bool) {
         let place = self.place.as_ref();
         let is_named = place.is_some_and(|place| place.devices.contains(&device(disk)));
-        (is_named, self.founding == Some(disk))
+        (is_named, self.bootstrap_disk == Some(disk))
     }
 }
 
-/// The connection that counts.
+/// The connection on which messages are sent to a peer.
 #[derive(Debug)]
-struct Current {
+struct CurrentConnection {
     connection: Connection,
     boot: Boot,
-    /// Whether the node with the lower id dialled it, as is the rule.
+    /// Whether the node with the lower ID dialed it, which is the normal direction.
     is_regular: bool,
 }
 
-/// Why a connection does not become the one that counts.
+/// Why a connection is rejected after its handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum NotTaken {
-    #[error("a later run of the node is connected")]
+pub(crate) enum ConnectionRejected {
+    #[error("a later incarnation of the node is connected")]
     StaleBoot,
-    /// The disk counts the node's runs, and has forgotten some.
+    /// The boot number is stored on the disk, so a lower one shows that the disk has lost writes.
     #[error(
-        "the node runs on an old copy of its data folder: this is its run {boot}, and run {newest} was connected before. Stop it, \
-         and do not start it on this folder again, for it has forgotten votes: put the newest folder back, or have the \
-         group take the node in again (`--rejoin`)"
+        "the node runs on an old copy of its data folder: its boot number is {boot}, but {newest} \
+         was connected before. This copy has lost votes, so stop the node and never start it on \
+         this copy again: put the newest directory back, or have the group readmit the node \
+         (`--rejoin`)"
     )]
     OldCopy { boot: Boot, newest: Boot },
     #[error(transparent)]
     Rejected(Rejection),
-    /// This node's log may end before the group has taken the other one in again.
+    /// The peer's release cannot claim a readmission, and this node's log may not contain it yet.
     #[error(
-        "the node founded the group with another disk, and its release cannot say whether the group has taken it in \
-         again: if it has, upgrade that node, or have another one lead until then (`members --lead`); if not, the node has to rejoin \
-         (`--rejoin`)"
+        "the node bootstrapped the group with another disk, and its release cannot say whether there was a \
+         readmission: if the group has readmitted it, upgrade that node, and have another one \
+         lead until then (`members --lead`); if not, the node has to rejoin (`--rejoin`)"
     )]
     UnknownJoined,
     #[error(
-        "both nodes have dialled, and the connection of the lower id stays: nothing is to be done"
+        "both nodes have dialed, and the connection from the lower node ID is kept: no action is \
+         needed"
     )]
     Duplicate,
 }
 
-/// What a new connection has replaced.
+/// The result of making a connection the current one.
 #[derive(Debug)]
 pub(crate) struct Replaced {
-    /// One a queue.
+    /// The new epoch of each send queue.
     pub(crate) epochs: [u64; 3],
-    /// What has been begun on the connection before.
+    /// Partly written frames, which have to be completed on the previous connection.
     pub(crate) last: Vec<LastFrames>,
-    /// The connection that counted before, and whether it is of the same run.
+    /// The previous connection, and whether it belongs to the same incarnation of the peer.
     pub(crate) before: Option<(Connection, bool)>,
-    /// Whether the node was connected in another run, even if that connection was lost since.
+    /// Whether the peer was last connected in another incarnation, even if that connection is gone.
     pub(crate) has_restarted: bool,
 }
 
@@ -194,7 +213,7 @@ impl Peer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its addresses; none while none is known.
+    /// The peer's known addresses.
     pub(crate) fn hosts(&self) -> Vec<HostAddress> {
         let state = self.state();
         let place = state.place.as_ref();
@@ -206,7 +225,7 @@ impl Peer {
     }
 
     /// Sets the peer's addresses.
-    pub(crate) fn place(&self, place: Whereabouts) {
+    pub(crate) fn place(&self, place: PeerLocation) {
         let mut state = self.state();
         if state.place.as_ref() != Some(&place) {
             state.place = Some(place);
@@ -215,7 +234,7 @@ impl Peer {
         }
     }
 
-    /// The peer is no longer a member. Returns the connection that must end, if there is one.
+    /// Marks the peer as no longer a member. Returns the connection that the caller must close.
     pub(crate) fn remove(&self) -> Option<Connection> {
         let mut state = self.state();
         state.place = None;
@@ -226,12 +245,12 @@ impl Peer {
         ended
     }
 
-    /// Checks the last claim against rosters that have changed. Returns the connection that must
-    /// end, if there is one. Frames that it still delivers are dropped.
+    /// Checks the last claim against changed rosters. If it is now rejected, returns the connection
+    /// that the caller must close. Frames that still arrive on it are dropped.
     pub(crate) fn check_again(
         &self,
         admissions: &Admissions,
-        accepted: Disks,
+        accepted: AcceptedDisks,
     ) -> Option<Connection> {
         let mut state = self.state();
         let (claim, rosters) = (state.claim.as_ref()?, admissions.rosters());
@@ -241,23 +260,25 @@ impl Peer {
         state.forget()
     }
 
-    /// Names the disk with which the node founded the group: no other is accepted for it unless the group's
-    /// log names it. A host accepts others too.
-    pub(crate) fn founded_with(&self, disk: DiskId) {
-        self.state().founding = Some(disk);
+    /// Sets the disk with which the peer bootstrapped the group. Another disk is then accepted only
+    /// after the group has readmitted the peer. On a host it only ranks competing disks.
+    pub(crate) fn set_bootstrap_disk(&self, disk: DiskId) {
+        self.state().bootstrap_disk = Some(disk);
     }
 
-    /// Whether it had another disk than `disk` at first.
-    pub(crate) fn has_founded_with_another(&self, disk: DiskId) -> bool {
-        self.state().founding.is_some_and(|named| named != disk)
+    /// Whether the peer's first disk is known and differs from `disk`.
+    pub(crate) fn has_other_bootstrap_disk(&self, disk: DiskId) -> bool {
+        self.state()
+            .bootstrap_disk
+            .is_some_and(|named| named != disk)
     }
 
-    /// The disk with which it was last connected.
+    /// The disk with which the peer was last connected.
     pub(crate) fn disk(&self) -> Option<DiskId> {
         self.state().disk()
     }
 
-    /// The claim with which it was last connected.
+    /// The claim with which the peer was last connected.
     pub(crate) fn claim(&self) -> Option<Claim> {
         self.state().claim.clone()
     }
@@ -266,76 +287,84 @@ impl Peer {
         self.state().current.is_some()
     }
 
-    /// Whether a frame of that run still counts.
+    /// Whether frames from the incarnation `run` are still accepted.
     pub(crate) fn is_current(&self, run: u64) -> bool {
         self.run.load(Relaxed) == run
     }
 
-    /// Makes `connection` the one that counts, if it wins against the one that does now. Both ends
-    /// judge by the same rule, so both keep the same one: a later run goes before an earlier; within
-    /// a run, what the lower id dialled goes before what the higher dialled; of two alike the newer.
-    pub(crate) fn take_connection(
+    /// Makes `connection` the current one if the peer is admitted and the connection wins against
+    /// the existing one. Both ends apply the same tie-break, so they keep the same connection:
+    ///
+    /// 1. A later incarnation wins over an earlier one.
+    /// 2. Within an incarnation, a connection dialed by the lower node ID wins.
+    /// 3. Otherwise the newer connection wins.
+    pub(crate) fn adopt_connection(
         &self,
         connection: &Connection,
         is_regular: bool,
-        settled: &Settled,
+        established: &Established,
         streams: [SendStream; 3],
-        (admissions, accepted): (&Admissions, Disks),
-    ) -> Result<Replaced, NotTaken> {
-        let hello = &settled.hello;
+        (admissions, accepted): (&Admissions, AcceptedDisks),
+    ) -> Result<Replaced, ConnectionRejected> {
+        let hello = &established.hello;
         let mut state = self.state();
-        // Read under the peer's lock: a later change of the rosters then finds this connection.
+        // Read the rosters under the peer's lock, so that a later change rechecks this connection.
         let (claim, rosters) = (hello.claim(), admissions.rosters());
         let mut current = state.current.iter();
         let is_free = current.all(|current| current.connection.close_reason().is_some());
         let checked =
             state.check_disk((self.node, &claim), (rosters.as_deref(), accepted), is_free);
         checked.map_err(|rejection| match rejection {
-            Rejection::NotReadmitted if !hello.says_joined() => NotTaken::UnknownJoined,
-            rejection => NotTaken::Rejected(rejection),
+            Rejection::NotReadmitted if !hello.says_joined() => ConnectionRejected::UnknownJoined,
+            rejection => ConnectionRejected::Rejected(rejection),
         })?;
         let is_same_disk = state.disk().is_none_or(|disk| disk == hello.disk);
-        // The counter of starts lives on the disk: runs of two disks cannot be compared.
+        // Each disk counts its own starts, so boot numbers of different disks cannot be compared.
         if is_same_disk && hello.boot < state.boot {
             return Err(match is_free {
-                false => NotTaken::StaleBoot,
-                true => NotTaken::OldCopy {
+                false => ConnectionRejected::StaleBoot,
+                true => ConnectionRejected::OldCopy {
                     boot: hello.boot,
                     newest: state.boot,
                 },
             });
         }
         if let Some(current) = &state.current {
-            let is_same_run = is_same_disk && current.boot == hello.boot;
+            let is_same_incarnation = is_same_disk && current.boot == hello.boot;
             let is_open = current.connection.close_reason().is_none();
-            if is_same_run && is_open && current.is_regular && !is_regular {
-                return Err(NotTaken::Duplicate);
+            if is_same_incarnation && is_open && current.is_regular && !is_regular {
+                return Err(ConnectionRejected::Duplicate);
             }
         }
-        let was_another_run = state
+        let was_another_incarnation = state
             .disk()
             .is_some_and(|disk| disk != hello.disk || state.boot != hello.boot);
         (state.claim, state.boot) = (Some(claim), hello.boot);
-        if accepted == Disks::OfGroups {
-            state.founding.get_or_insert(hello.disk);
+        if accepted == AcceptedDisks::OfGroups {
+            state.bootstrap_disk.get_or_insert(hello.disk);
         }
-        self.run.store(run_of(hello), Relaxed);
-        self.version.store(settled.version, Relaxed);
+        self.run.store(incarnation_of(hello), Relaxed);
+        self.version.store(established.version, Relaxed);
         self.frame_bytes_max.store(hello.frame_bytes_max, Relaxed);
-        let now = Current {
+        let now = CurrentConnection {
             connection: connection.clone(),
             boot: hello.boot,
             is_regular,
         };
         let before = state.current.replace(now);
         let before = before.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
-        let is_same_run = before.as_ref().map(|(_, is_same_run)| *is_same_run);
-        let has_restarted = is_same_run.map_or(was_another_run, |is_same_run| !is_same_run);
+        let is_same_incarnation = before
+            .as_ref()
+            .map(|(_, is_same_incarnation)| *is_same_incarnation);
+        let has_restarted = is_same_incarnation
+            .map_or(was_another_incarnation, |is_same_incarnation| {
+                !is_same_incarnation
+            });
         let (mut epochs, mut last) = ([0; 3], Vec::new());
         for ((queue, stream), epoch) in self.queues.iter().zip(streams).zip(&mut epochs) {
-            let (attached, begun) = queue.replace(stream);
+            let (attached, unfinished) = queue.replace(stream);
             *epoch = attached;
-            last.extend(begun);
+            last.extend(unfinished);
         }
         drop(state);
         self.changed.notify_waiters();
@@ -347,7 +376,7 @@ impl Peer {
         })
     }
 
-    /// `connection` is lost. True when it was the one that counts.
+    /// Detaches a lost connection. Returns true if it was the current one.
     pub(crate) fn lose_connection(&self, connection: &Connection, epochs: [u64; 3]) -> bool {
         let mut state = self.state();
         for (queue, epoch) in self.queues.iter().zip(epochs) {
@@ -367,20 +396,20 @@ impl Peer {
         true
     }
 
-    /// Has both ends connect anew. Returns the connection that must end for that, if there is one.
+    /// Forces a reconnect. Returns the connection that the caller must close.
     pub(crate) fn disconnect(&self) -> Option<Connection> {
         let current = self.state().current.take();
         self.changed.notify_waiters();
         current.map(|current| current.connection)
     }
 
-    /// The endpoint has ended, and may still be held for long: its peers let go of their connections.
+    /// Drops the connection at shutdown, because the endpoint itself may be held for much longer.
     pub(crate) fn end(&self) {
         self.queues.iter().for_each(SendQueue::end);
         self.state().current = None;
     }
 
-    /// The connection that counts.
+    /// The current connection.
     pub(crate) fn connection(&self) -> Option<Connection> {
         self.state()
             .current
@@ -389,23 +418,25 @@ impl Peer {
     }
 }
 
-/// What a disk has in common with the identities of all replicas on it: see `node::host::identity`.
+/// The high half of a disk ID, which all replica identities on that disk share: see
+/// `node::host::identity`.
 pub(crate) const fn device(disk: DiskId) -> u64 {
     (disk.0 >> 64) as u64
 }
 
-/// Distinguishes the runs of a node, also those on different disks: each has a counter of starts of its own.
-pub(crate) const fn run_of(hello: &Hello) -> u64 {
+/// Identifies one incarnation of a node. It includes the disk ID, because each disk counts its own
+/// starts.
+pub(crate) const fn incarnation_of(hello: &Hello) -> u64 {
     device(hello.disk) ^ hello.disk.0 as u64 ^ hello.boot.0 as u64
 }
 
-/// Whether a replica's identity is of this disk.
+/// Whether the identity `replica` belongs to `disk`.
 pub(crate) const fn is_same_device(replica: DiskId, disk: DiskId) -> bool {
     device(replica) == device(disk)
 }
 
-/// All peers by id. Nodes of the cluster that are no members have an entry once they connect: the
-/// protocol decides which nodes are members.
+/// All peers by node ID. Any node of the cluster gets an entry when it connects, because the
+/// protocol, not the transport, decides who is a member.
 #[derive(Debug, Default)]
 pub(crate) struct PeerTable {
     peers: RwLock<SortedMap<NodeId, Arc<Peer>>>,
@@ -417,7 +448,7 @@ impl PeerTable {
         peers.get(&node).cloned()
     }
 
-    /// The peer, and whether it is new.
+    /// Returns the peer, creating it if necessary, and whether it was created.
     pub(crate) fn enter(&self, node: NodeId, limits: &Limits) -> (Arc<Peer>, bool) {
         if let Some(peer) = self.find(node) {
             return (peer, false);

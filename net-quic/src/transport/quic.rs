@@ -1,4 +1,4 @@
-//! Settings of the QUIC library.
+//! Configuration of quinn.
 
 use crate::error::NetError;
 use crate::pki::identity::Identity;
@@ -13,24 +13,24 @@ use quinn_proto::HashedConnectionIdGenerator;
 use ring::{digest, hmac};
 use std::{sync::Arc, time::Duration};
 
-/// Bytes that may leave before the first acknowledgement: a batch of a log, on networks where peers
-/// are.
+/// The initial congestion window. It fits a log batch, which suits the networks between peers.
 const INITIAL_WINDOW: u64 = 128 << 10;
 
-/// The longest datagram that is tried, in bytes: much of what jumbo frames and loopback carry, where a packet
-/// less is one less to seal, open and acknowledge. The ten that the library hands over at a time must stay below
-/// the 64 KiB that the system takes.
+/// The upper bound for MTU discovery. With jumbo frames or loopback, larger packets save encryption
+/// and acknowledgements. Quinn sends ten per system call, which must stay below the 64 KiB limit of
+/// UDP.
 const DATAGRAM_MAX: u16 = 6_500;
 const _: () = assert!(10 * DATAGRAM_MAX as usize <= 65_507);
 
-/// Packets after which an acknowledgement is sent on its own. Almost every message is answered, and the answer
-/// carries it; on its own it wakes the sender for nothing, between a request and its disk.
+/// The number of packets that trigger a standalone ACK. Almost every message gets a reply that
+/// carries the ACK, and a standalone one would needlessly wake the sender while it waits for its
+/// disk.
 const PACKETS_UNACKNOWLEDGED: u32 = 10;
-/// An acknowledgement waits no longer for the answer that it would leave with. A sender takes a packet for lost only after this
-/// time: with QUIC's 25 ms, a lost one costs a hundred round trips of a local network.
+/// The longest that an ACK waits for a reply to travel with. Loss detection waits at least this
+/// long, so QUIC's default of 25 ms would make one loss cost a hundred LAN round trips.
 const ACK_WITHIN: Duration = Duration::from_millis(5);
 
-/// A secret of this node alone, the same in each of its runs.
+/// Derives a secret from the node's private key, so it is the same after a restart.
 fn secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
     let mut context = digest::Context::new(&digest::SHA256);
     context.update(purpose);
@@ -38,9 +38,9 @@ fn secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
     context.finish()
 }
 
-/// Stateless resets are signed, and connection ids recognised, under secrets that outlive a run: the
-/// node's next run can notify peers at once that connections of the last one are gone. They would
-/// wait for the idle timeout otherwise.
+/// Derives the keys for stateless resets and connection IDs from secrets that survive a restart. A
+/// restarted node can then reset its old connections immediately, instead of leaving peers to wait
+/// for the idle timeout.
 pub(crate) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
     let reset = secret(identity, b"consensus stateless reset 1");
     let reset = hmac::Key::new(hmac::HMAC_SHA256, reset.as_ref());
@@ -48,11 +48,12 @@ pub(crate) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
     ids.copy_from_slice(&secret(identity, b"consensus connection id 1").as_ref()[..8]);
     let ids = u64::from_le_bytes(ids);
     let mut config = quinn::EndpointConfig::new(Arc::new(reset));
-    // After a restart every client has a connection that this run does not know, and the default notifies fifty of
-    // them a second. A reset is shorter than the packet that asked for it, so it amplifies nothing and echoes end.
+    // After a restart every client has a stale connection, and the default would reset only fifty
+    // per second. A reset is shorter than the packet that triggers it, so it cannot amplify traffic
+    // or loop.
     config.rng_seed(crate::random::bytes().ok());
     config.min_reset_interval(Duration::ZERO);
-    // Fails below 1200 alone.
+    // Fails only for sizes below 1200.
     let _ = config.max_udp_payload_size(DATAGRAM_MAX);
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     #[cfg(feature = "simulation")]
@@ -60,10 +61,10 @@ pub(crate) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
     config
 }
 
-/// Three tries in an idle timeout at least: with fewer, a connection without requests is lost.
+/// At least three keep-alives per idle timeout, or packet loss would close idle connections.
 fn keep_alive(limits: &Limits) -> Duration {
     let wanted = deadline::bounded(limits.keep_alive);
-    // QUIC counts milliseconds, and zero means that there is no timeout.
+    // QUIC counts in milliseconds, and zero disables the timeout.
     match limits.idle_timeout.as_millis() {
         0 => wanted,
         _ => wanted.min(limits.idle_timeout / 3),
@@ -83,7 +84,7 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
     config
         .mtu_discovery_config(Some(discovery))
         .ack_frequency_config(Some(acknowledgements))
-        // The stream of the hellos (a client goes on with it), and one stream a class.
+        // The hello stream, which clients keep using, and one stream per message class.
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(3))
         .receive_window(VarInt::from_u32(limits.receive_window))
@@ -98,7 +99,7 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
     Arc::new(config)
 }
 
-/// Settings of the side that is dialled.
+/// The configuration for accepting connections.
 pub(crate) fn server(
     identity: &Identity,
     limits: &Limits,
@@ -115,7 +116,7 @@ pub(crate) fn server(
     Ok(config)
 }
 
-/// Settings of the side that dials.
+/// The configuration for dialing.
 pub(crate) fn client(
     identity: &Identity,
     alpn: &[u8],
@@ -160,7 +161,7 @@ mod tests {
         let config = Arc::new(endpoint(&identity));
         let server = Arc::new(server(&identity, &Limits::default()).unwrap());
         let mut node = quinn_proto::Endpoint::new(config, Some(server), true, None);
-        // As the run before has made them.
+        // Generate connection IDs as the previous incarnation did.
         let mut ids = [0; 8];
         ids.copy_from_slice(&secret(&identity, b"consensus connection id 1").as_ref()[..8]);
         let mut ids = HashedConnectionIdGenerator::from_key(u64::from_le_bytes(ids));

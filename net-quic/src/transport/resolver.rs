@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_resolved_anew_and_keeps_its_addresses_when_that_fails() {
+    async fn a_name_is_resolved_again_and_keeps_its_addresses_when_that_fails() {
         let (names, told) = (Arc::<HostNames>::default(), FixedResolver::default());
         names.set_resolver(Arc::new(told.clone()));
         let hosts = ["a:7".parse().unwrap(), at(9).try_into().unwrap()];

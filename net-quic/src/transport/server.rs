@@ -1,12 +1,12 @@
 //! Serves clients: concurrent calls on one stream, with responses in any order.
 
 use crate::pki::identity::Role;
-use crate::transport::answers::Answers;
 use crate::transport::call::{ClientRequest, ClientResponse};
 use crate::transport::frame::Frames;
 use crate::transport::group_view::GroupView;
-use crate::transport::handshake::{Refused, Settled};
+use crate::transport::handshake::{Established, Refused};
 use crate::transport::open_calls::OpenCalls;
+use crate::transport::responses::ResponseWriter;
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use bytes::Bytes;
@@ -83,11 +83,11 @@ pub(crate) trait Serve: Send + Sync + 'static {
         self: Arc<Self>,
         shared: Arc<Shared>,
         connection: quinn::Connection,
-        settled: Settled,
+        established: Established,
     ) -> Boxed<'static, Option<Refused>>;
 
     /// Starts one request that is addressed to this service's group.
-    fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Begun;
+    fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Dispatch;
 
     /// A watch on the group's leader, for clients that have addressed the group.
     fn watch(&self) -> Option<Watch>;
@@ -155,10 +155,10 @@ impl<G: Gateway> Serve for Service<G> {
         self: Arc<Self>,
         shared: Arc<Shared>,
         connection: quinn::Connection,
-        settled: Settled,
+        established: Established,
     ) -> Boxed<'static, Option<Refused>> {
         Box::pin(async move {
-            let left = settled
+            let left = established
                 .name
                 .not_after
                 .duration_since(platform::wall_clock());
@@ -168,7 +168,7 @@ impl<G: Gateway> Serve for Service<G> {
                 biased;
                 // Check for revocation before serving any request.
                 refused = shared.revoked(&connection) => Some(refused),
-                refused = serve(&*self, &shared, settled) => refused,
+                refused = serve(&*self, &shared, established) => refused,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
                 () = sleep(most) => None,
@@ -181,13 +181,13 @@ impl<G: Gateway> Serve for Service<G> {
         })
     }
 
-    fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Begun {
+    fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Dispatch {
         match begin(&*self, shared, role, request) {
-            Begun::Asked(id, asked) => {
+            Dispatch::Pending(id, asked) => {
                 let answered = async move { answer(&self.gateway, id, asked).await };
-                Begun::Asked(id, Asked::Elsewhere(Box::pin(answered)))
+                Dispatch::Pending(id, Pending::Elsewhere(Box::pin(answered)))
             }
-            answered @ Begun::Answered(_) => answered,
+            answered @ Dispatch::Completed(_) => answered,
         }
     }
 
@@ -201,18 +201,18 @@ impl<G: Gateway> Serve for Service<G> {
 async fn serve<G: Gateway>(
     service: &Service<G>,
     shared: &Shared,
-    settled: Settled,
+    established: Established,
 ) -> Option<Refused> {
-    let Settled {
+    let Established {
         name,
         hello,
         version,
         mut frames,
         send,
         ..
-    } = settled;
+    } = established;
     let supports_views = version >= VIEWS_SINCE;
-    let mut answers = Answers::new(send, hello.frame_bytes_max, supports_views);
+    let mut responses = ResponseWriter::new(send, hello.frame_bytes_max, supports_views);
     let mut view = shared.view.subscribe();
     // Send the current view to the new client first.
     view.mark_changed();
@@ -242,10 +242,10 @@ async fn serve<G: Gateway>(
             }
             while let Some(Some((group, response))) = calls.next().now_or_never() {
                 open.end(group);
-                answers.add(&response);
+                responses.add(&response);
             }
         }
-        while calls.len() < shared.limits.calls && answers.has_room() {
+        while calls.len() < shared.limits.calls && responses.has_room() {
             let Some(request) = requests.next() else {
                 break;
             };
@@ -264,24 +264,24 @@ async fn serve<G: Gateway>(
             let group = service.is_host.then(|| group.unwrap_or_default());
             let left = shared.limits.calls - calls.len();
             match begin(service, shared, name.role, request) {
-                Begun::Asked(id, _) if !open.has_room(group, left) && shared.has_groups() => {
-                    answers.add(&ClientResponse::to(id, Answer::Refused(Refusal::Busy)));
+                Dispatch::Pending(id, _) if !open.has_room(group, left) && shared.has_groups() => {
+                    responses.add(&ClientResponse::to(id, Answer::Refused(Refusal::Busy)));
                 }
-                Begun::Asked(id, asked) => {
+                Dispatch::Pending(id, asked) => {
                     open.begin(group);
                     let answered = answer(&service.gateway, id, asked);
                     calls.push(async move { (group, answered.await) });
                 }
-                Begun::Answered(response) => answers.add(&response),
+                Dispatch::Completed(response) => responses.add(&response),
             }
         }
-        let is_idle = requests.len() == 0 && calls.is_empty() && answers.is_empty();
+        let is_idle = requests.len() == 0 && calls.is_empty() && responses.is_empty();
         if !is_reading && is_idle {
-            let _ = answers.stream().finish();
-            let _ = timeout(GRACEFUL_CLOSE_TIMEOUT, answers.stream().stopped()).await;
+            let _ = responses.stream().finish();
+            let _ = timeout(GRACEFUL_CLOSE_TIMEOUT, responses.stream().stopped()).await;
             return None;
         }
-        let has_room = calls.len() < shared.limits.calls && answers.has_room();
+        let has_room = calls.len() < shared.limits.calls && responses.has_room();
         if !has_room {
             // This node stops reading, so do not count the time against the client's frame
             // deadline.
@@ -292,10 +292,10 @@ async fn serve<G: Gateway>(
             biased;
             Some((group, response)) = calls.next(), if !calls.is_empty() => {
                 open.end(group);
-                answers.add(&response);
+                responses.add(&response);
                 has_answered = true;
             }
-            written = answers.write(), if !answers.is_empty() => {
+            written = responses.write(), if !responses.is_empty() => {
                 if written.is_err() {
                     return None;
                 }
@@ -306,12 +306,12 @@ async fn serve<G: Gateway>(
                 Err(refused) => return Some(refused).filter(|r| r.counter != Counter::PeersLost),
             },
             (view, later) = &mut view_update, if is_reading && has_room => {
-                answers.add(&ClientResponse::Group { view });
+                responses.add(&ClientResponse::Group { view });
                 view_update.set(next_view(later, supports_views));
             }
             Some((group, next, led)) = leaders.next(), if is_reading && has_room => match next {
                 Some((epoch, leader)) => {
-                    answers.add(&ClientResponse::Leads { group, epoch, leader });
+                    responses.add(&ClientResponse::Leads { group, epoch, leader });
                     leaders.push(next_leader(group, led, next));
                 }
                 // The replica has stopped. If another starts, the client's next request renews the
@@ -362,9 +362,9 @@ async fn next_view(
 }
 
 /// A request that has been read: either completed immediately, or still to be awaited.
-pub(crate) enum Begun {
-    Answered(ClientResponse),
-    Asked(u64, Asked),
+pub(crate) enum Dispatch {
+    Completed(ClientResponse),
+    Pending(u64, Pending),
 }
 
 fn begin<G: Gateway>(
@@ -372,7 +372,7 @@ fn begin<G: Gateway>(
     shared: &Shared,
     role: Role,
     request: ClientRequest,
-) -> Begun {
+) -> Dispatch {
     let (group, request) = match request {
         ClientRequest::Of { group, request } => (group, *request.0),
         request => (GroupId::default(), request),
@@ -394,7 +394,7 @@ fn begin<G: Gateway>(
         ClientRequest::Call { id, client, .. }
             if client == checksum::CLIENT && role != Role::Operator =>
         {
-            Begun::Answered(ClientResponse::Denied {
+            Dispatch::Completed(ClientResponse::Denied {
                 id,
                 why: "only a certificate of an operator may request checksums".into(),
             })
@@ -406,7 +406,7 @@ fn begin<G: Gateway>(
             body,
         } => {
             shared.stats.add(Counter::Calls, 1);
-            Begun::Asked(id, Asked::Call(client, sequence, body))
+            Dispatch::Pending(id, Pending::Call(client, sequence, body))
         }
         ClientRequest::Inspect { id } => {
             // An operator's status request does not mean that the leader is unresponsive.
@@ -414,39 +414,41 @@ fn begin<G: Gateway>(
                 service.gateway.leader_missed();
             }
             let text = (service.inspect)();
-            Begun::Answered(ClientResponse::Text { id, text })
+            Dispatch::Completed(ClientResponse::Text { id, text })
         }
         ClientRequest::Manage { id, what } if role == Role::Operator => {
-            Begun::Asked(id, Asked::Manage(what))
+            Dispatch::Pending(id, Pending::Manage(what))
         }
-        ClientRequest::Manage { id, .. } => Begun::Answered(ClientResponse::Denied {
+        ClientRequest::Manage { id, .. } => Dispatch::Completed(ClientResponse::Denied {
             id,
-            why: "only a certificate of an operator may change members".into(),
+            why: "only an operator certificate may change members".into(),
         }),
         ClientRequest::KeepBackup { id, .. } | ClientRequest::ReadBackup { id, .. }
             if role != Role::Operator =>
         {
-            Begun::Answered(ClientResponse::Denied {
+            Dispatch::Completed(ClientResponse::Denied {
                 id,
-                why: "only a certificate of an operator may take a backup".into(),
+                why: "only an operator certificate may take a backup".into(),
             })
         }
-        ClientRequest::KeepBackup { id, from } => Begun::Asked(id, Asked::KeepBackup(from)),
+        ClientRequest::KeepBackup { id, from } => Dispatch::Pending(id, Pending::KeepBackup(from)),
         ClientRequest::ReadBackup {
             id,
             snapshot,
             offset,
             bytes,
-        } => Begun::Asked(id, Asked::ReadBackup(snapshot, offset, bytes)),
-        ClientRequest::Link { id, command } => Begun::Answered(link(shared, role, id, &command)),
+        } => Dispatch::Pending(id, Pending::ReadBackup(snapshot, offset, bytes)),
+        ClientRequest::Link { id, command } => {
+            Dispatch::Completed(link(shared, role, id, &command))
+        }
     }
 }
 
 /// Rejects a request for a group without a local replica. Calls get `NotLeader`, so that the client
 /// tries another node.
-fn no_replica(group: GroupId, request: ClientRequest) -> Begun {
+fn no_replica(group: GroupId, request: ClientRequest) -> Dispatch {
     let why = || format!("this node has no replica of group {}", group.0);
-    Begun::Answered(match request {
+    Dispatch::Completed(match request {
         ClientRequest::Call { id, .. } | ClientRequest::Manage { id, .. } => {
             ClientResponse::to(id, Answer::Refused(Refusal::NotLeader(None)))
         }
@@ -459,7 +461,7 @@ fn no_replica(group: GroupId, request: ClientRequest) -> Begun {
 }
 
 /// A request that completes asynchronously.
-pub(crate) enum Asked {
+pub(crate) enum Pending {
     /// Handled by another group's service.
     Elsewhere(Boxed<'static, ClientResponse>),
     Call(ClientId, Sequence, Bytes),
@@ -469,20 +471,20 @@ pub(crate) enum Asked {
 }
 
 /// Runs a request. All kinds share this one future type, so that calls need no boxing.
-async fn answer(gateway: &impl Gateway, id: u64, asked: Asked) -> ClientResponse {
+async fn answer(gateway: &impl Gateway, id: u64, asked: Pending) -> ClientResponse {
     let backup = match asked {
-        Asked::Elsewhere(answered) => return answered.await,
-        Asked::Call(client, sequence, body) => {
+        Pending::Elsewhere(answered) => return answered.await,
+        Pending::Call(client, sequence, body) => {
             return ClientResponse::to(id, gateway.call(client, sequence, body).await);
         }
-        Asked::Manage(what) => return ClientResponse::to(id, gateway.manage(what).await),
+        Pending::Manage(what) => return ClientResponse::to(id, gateway.manage(what).await),
         // Backup requests are rare and their futures are large, so box them.
-        Asked::KeepBackup(from) => Box::pin(gateway.keep_backup(from)).await.map(|manifest| {
+        Pending::KeepBackup(from) => Box::pin(gateway.keep_backup(from)).await.map(|manifest| {
             let mut bytes = Vec::new();
             manifest.put(&mut bytes);
             bytes.into()
         }),
-        Asked::ReadBackup(snapshot, offset, bytes) => {
+        Pending::ReadBackup(snapshot, offset, bytes) => {
             Box::pin(gateway.read_backup(snapshot, offset, bytes)).await
         }
     };
@@ -515,10 +517,10 @@ async fn read(frames: &mut Frames) -> Result<Option<Vec<ClientRequest>>, Refused
 fn link(shared: &Shared, role: Role, id: u64, command: &str) -> ClientResponse {
     let denied = |why: String| ClientResponse::Denied { id, why };
     if role != Role::Operator {
-        return denied("only a certificate of an operator may change links".into());
+        return denied("only an operator certificate may change links".into());
     }
     if command.len() > LINK_COMMAND_BYTES_MAX {
-        let why = format!("no link command has {} bytes", command.len());
+        let why = format!("a link command of {} bytes is too long", command.len());
         return denied(why);
     }
     let Some(link) = &shared.link else {

@@ -2,7 +2,7 @@
 
 use crate::pki::identity::Role;
 use crate::pki::revocation::{REVOKED, Revoked};
-use crate::transport::address_book::{AddressBook, Whereabouts};
+use crate::transport::address_book::{AddressBook, PeerLocation};
 use crate::transport::admission::Admissions;
 use crate::transport::bootstrap::Bootstrap;
 use crate::transport::close;
@@ -15,7 +15,7 @@ use crate::transport::handshake::{self, Refused};
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
 use crate::transport::link::LinkControl;
-use crate::transport::peer::{Disks, PeerTable};
+use crate::transport::peer::{AcceptedDisks, PeerTable};
 use crate::transport::quota::Quota;
 use crate::transport::resolver::HostNames;
 use crate::transport::server::Serve;
@@ -44,53 +44,54 @@ use tokio::{
 
 /// The state of one endpoint.
 pub(crate) struct Shared {
-    /// Without a claim about the disk: see [`hello`](Self::hello).
+    /// The hello without a claim about the disk: see [`hello`](Self::hello).
     pub(crate) hello: Hello,
     pub(crate) admissions: Admissions,
-    /// Many groups share it.
+    /// The endpoint belongs to a host of many groups.
     pub(crate) is_host: bool,
     pub(crate) limits: Limits,
     pub(crate) stats: Arc<Stats>,
     pub(crate) peer_table: PeerTable,
     pub(crate) quinn: quinn::Endpoint,
-    /// What `quinn` was opened with.
+    /// The socket underneath `quinn`.
     pub(crate) socket: Weak<dyn quinn::AsyncUdpSocket>,
     pub(crate) link: Option<LinkControl>,
     pub(crate) closing: watch::Sender<bool>,
-    /// The disks of all founders that were connected since the start.
-    pub(crate) disks_met: watch::Sender<BTreeMap<NodeId, DiskId>>,
+    /// The latest disk of each peer that has connected as an initial member, or of every peer on a
+    /// host.
+    pub(crate) peer_disks: watch::Sender<BTreeMap<NodeId, DiskId>>,
     /// A permit is held while disks or their confirmations are written to the data directory. Closed
     /// when the endpoint has ended.
-    pub(crate) keeping_disks: Arc<Semaphore>,
+    pub(crate) directory_writers: Arc<Semaphore>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) cluster_settings: Arc<ClusterSettings>,
     pub(crate) handshakes: AtomicUsize,
-    /// Handshakes under way, by address.
+    /// Handshakes in progress, per address.
     pub(crate) handshakes_by_address: Quota<IpAddr>,
     pub(crate) clients: AtomicUsize,
-    /// Clients, by their certificates.
+    /// Client connections, per certificate.
     pub(crate) clients_by_certificate: Quota<Vec<u8>>,
-    /// When this node's own certificate ends.
+    /// When this node's certificate expires.
     pub(crate) not_after: watch::Sender<SystemTime>,
     pub(crate) revoked: watch::Sender<Revoked>,
-    /// For groups that write a snapshot of their state.
+    /// Limits how many groups write a snapshot concurrently.
     pub(crate) saving: Arc<Semaphore>,
     pub(crate) addresses: Mutex<AddressBook>,
     pub(crate) names: Arc<HostNames>,
-    /// What clients receive about the group; none before anything is known.
+    /// The view that is pushed to clients. `None` until anything is known.
     pub(crate) view: watch::Sender<Option<GroupView>>,
     pub(crate) dialer: RwLock<quinn::ClientConfig>,
     pub(crate) groups: RwLock<SortedMap<GroupId, Arc<dyn Deliver>>>,
     pub(crate) transfers_by_group: RwLock<SortedMap<GroupId, Arc<SnapshotTransfers>>>,
     pub(crate) service: RwLock<Option<Arc<dyn Serve>>>,
-    /// Of a host, whose groups come and go.
+    /// The running groups of a host.
     pub(crate) services_by_group: RwLock<SortedMap<GroupId, Arc<dyn Serve>>>,
     pub(crate) flusher: Arc<Flusher>,
-    /// Whether its task has been started.
+    /// Whether the flusher's task has been started.
     pub(crate) flushes_together: AtomicBool,
-    pub(crate) chance: Mutex<Pcg64>,
+    pub(crate) jitter_rng: Mutex<Pcg64>,
     pub(crate) tasks: Mutex<Option<JoinSet<()>>>,
-    /// The runtime of its tasks, from whichever thread they are started.
+    /// Lets any thread spawn tasks.
     pub(crate) runtime: Handle,
 }
 
@@ -103,8 +104,8 @@ impl fmt::Debug for Shared {
 }
 
 impl Shared {
-    /// The hello for a connection that `role` has opened. Clients go on with the stream of the
-    /// hello, and would take the frames of a claim for responses.
+    /// The hello for a connection opened by `role`. Clients keep using the hello's stream, and
+    /// would mistake the frames of a claim for responses.
     pub(crate) fn hello_to(&self, role: Role) -> Hello {
         match role {
             Role::Node(_) => self.hello(),
@@ -112,29 +113,29 @@ impl Shared {
         }
     }
 
-    pub(crate) fn founded_with(self: &Arc<Self>, disks: &BTreeMap<NodeId, DiskId>) {
+    pub(crate) fn set_bootstrap_disks(self: &Arc<Self>, disks: &BTreeMap<NodeId, DiskId>) {
         for (node, disk) in disks {
             if *node != self.hello.node {
-                self.enter(*node).founded_with(*disk);
+                self.enter(*node).set_bootstrap_disk(*disk);
             }
         }
     }
 
-    /// With which disks other nodes may connect.
-    pub(crate) const fn accepted_disks(&self) -> Disks {
+    /// The disks with which peers may connect.
+    pub(crate) const fn accepted_disks(&self) -> AcceptedDisks {
         match (self.limits.other_disk, self.is_host) {
-            (true, _) => Disks::Any,
-            (false, true) => Disks::OfGroups,
-            (false, false) => Disks::OfMember,
+            (true, _) => AcceptedDisks::Any,
+            (false, true) => AcceptedDisks::OfGroups,
+            (false, false) => AcceptedDisks::OfMember,
         }
     }
 
-    /// Runs a task that ends with the endpoint.
+    /// Spawns a task that is aborted when the endpoint closes.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.run(Box::pin(task));
     }
 
-    /// Tokio does not know the type of the task: for each that it knows, all of its code for tasks is compiled again.
+    /// Takes a boxed future, because tokio's task code is instantiated for each future type.
     fn run(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(tasks) = &mut *tasks {
@@ -143,8 +144,7 @@ impl Shared {
         }
     }
 
-    /// Runs work that waits for the disk on a thread of its own, where it delays no task. May be
-    /// called from any thread.
+    /// Runs disk I/O on the blocking pool. May be called from any thread.
     pub(crate) fn blocking(&self, work: impl FnOnce() + Send + 'static) {
         let _runtime = self.runtime.enter();
         platform::spawn_blocking(work);
@@ -164,12 +164,12 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        // Aborts them, outside the lock: their values may want it while they are dropped.
+        // Abort the tasks outside the lock, because their destructors may take it.
         drop(tasks);
     }
 
-    /// Changes the address book, and everything that depends on it: connections, emulated links,
-    /// and what clients receive.
+    /// Updates the address book and everything that depends on it: connections, emulated links and
+    /// the clients' view.
     pub(crate) fn learn(self: &Arc<Self>, how: impl FnOnce(&mut AddressBook)) {
         let mut book = self
             .addresses
@@ -181,11 +181,11 @@ impl Shared {
         let (index, members) = (book.index(), book.for_clients(self.hello.node));
         self.view.send_if_modified(|view| {
             let view = view.get_or_insert_default();
-            let is_news = (view.index, &view.members) != (index, &members);
+            let has_changed = (view.index, &view.members) != (index, &members);
             (view.index, view.members) = (index, members);
-            is_news
+            has_changed
         });
-        // Under the lock: the newest addresses must be the last to take effect.
+        // Still under the lock, so that the newest addresses take effect last.
         for (node, place) in &places {
             if *node != self.hello.node {
                 self.enter(*node).place(place.clone());
@@ -201,18 +201,18 @@ impl Shared {
         }
     }
 
-    /// This node has learned of a leader, or that there is none.
+    /// Publishes the current leader, or its absence, to clients.
     pub(crate) fn led(&self, epoch: Epoch, leader: Option<NodeId>) {
         self.view.send_if_modified(|view| {
             let view = view.get_or_insert_default();
-            let is_news = (view.epoch, view.leader) != (epoch, leader);
+            let has_changed = (view.epoch, view.leader) != (epoch, leader);
             (view.epoch, view.leader) = (epoch, leader);
-            is_news
+            has_changed
         });
     }
 
     /// Passes the addresses of the nodes to the emulated links.
-    fn show_link(&self, places: &SortedMap<NodeId, Whereabouts>) {
+    fn show_link(&self, places: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
         let addresses = places.iter().flat_map(|(node, place)| {
             let known = self.names.known(&place.addresses).into_iter();
@@ -221,7 +221,7 @@ impl Shared {
         link.set_members(addresses);
     }
 
-    /// The socket addresses of some hosts, with their names resolved anew.
+    /// Resolves `hosts` to socket addresses with fresh lookups.
     pub(crate) async fn resolve(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
         let found = self.names.resolve(hosts).await;
         if self.link.is_some() && hosts.iter().any(|host| host.name().is_some()) {
@@ -247,7 +247,7 @@ impl Shared {
         connected.map(|peer| peer.node).collect()
     }
 
-    /// The nodes that have to be reached.
+    /// The nodes to which a connection is maintained.
     #[cfg(feature = "monitor")]
     pub(crate) fn members(&self) -> Vec<NodeId> {
         let peers = self.peer_table.all();
@@ -261,20 +261,21 @@ impl Shared {
             .unwrap_or_default()
     }
 
-    /// Ends when the certificate that `connection` stands on is revoked.
+    /// Completes when a certificate in the chain of `connection` is revoked.
     pub(crate) async fn revoked(&self, connection: &quinn::Connection) -> Refused {
         let chain = handshake::chain(connection);
         let mut revoked = self.revoked.subscribe();
         let is_theirs = |revoked: &Revoked| revoked.contains_any(&chain);
         if revoked.wait_for(is_theirs).await.is_err() {
-            // The endpoint ends, and so does every connection.
+            // The endpoint is closing, which ends every connection anyway.
             std::future::pending::<()>().await;
         }
         Refused::new(Counter::CertificateRevoked, REVOKED)
     }
 
-    /// Refuses a connection that stands on a certificate that is revoked already. TLS may have let it pass: it applies the
-    /// first list of an authority to that one's certificates, and another authority may have taken its place.
+    /// Rejects a connection whose chain has a revoked certificate. TLS may have missed it, because
+    /// it applies only the first matching revocation list, which may belong to a CA that has been
+    /// replaced.
     pub(crate) fn check_revoked(&self, connection: &quinn::Connection) -> Result<(), Refused> {
         let chain = handshake::chain(connection);
         if self.revoked.borrow().contains_any(&chain) {
@@ -315,10 +316,10 @@ impl Shared {
         services.len() > 1
     }
 
-    /// Flushes for several groups from now on.
+    /// Starts the task that flushes for all groups, unless it is running.
     pub(crate) fn flush_together(&self) {
         if !self.flushes_together.swap(true, Relaxed) {
-            // It must not keep the endpoint, whose socket closes with it.
+            // The task must not keep the endpoint alive, or its socket would stay open.
             let flusher = Arc::clone(&self.flusher);
             self.spawn(async move { flusher.run().await });
         }
@@ -341,16 +342,17 @@ impl Shared {
         }
     }
 
-    /// Notifies one group that a node's replica of it is lost. A host that stops reports each of its replicas.
+    /// Notifies one group that a node's replica has stopped. A host that shuts down reports each of
+    /// its replicas.
     pub(crate) fn lose_replica(&self, node: NodeId, group: GroupId) {
         if let Some(handler) = self.group(group) {
             handler.unreachable(node);
         }
     }
 
-    /// A number in 0..1, for jitter.
-    pub(crate) fn draw(&self) -> f64 {
-        self.chance
+    /// A random number in 0..1, for jitter.
+    pub(crate) fn jitter(&self) -> f64 {
+        self.jitter_rng
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .random()

@@ -6,7 +6,7 @@ mod limit;
 mod room;
 
 pub(crate) use keeper::Keeper;
-pub(crate) use limit::{Asks, SessionLimit};
+pub(crate) use limit::{LimitQuery, SessionLimit};
 
 use crate::transport::bulk::BulkError;
 use crate::transport::shared::Shared;
@@ -223,7 +223,7 @@ impl SnapshotTransfers {
         let transfers = Arc::clone(self);
         let written = platform::spawn_blocking(move || transfers.wait_until_written());
         if timeout(STOPS_WITHIN, written).await.is_err() {
-            tracing::warn!("the state machine does not go on with its snapshot, which is given up");
+            tracing::warn!("abandoning a snapshot on which the state machine makes no progress");
         }
     }
 

@@ -14,16 +14,16 @@ use tokio::time::Instant;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident => $text:literal,)*) => {
-        /// What is counted.
+        /// A transport counter.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[non_exhaustive]
         pub enum Counter { $($(#[$doc])* $name,)* }
 
         impl Counter {
-            /// Every counter.
+            /// All counters.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// Its name in reports.
+            /// The counter's name in reports.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
@@ -41,37 +41,37 @@ counters! {
     ReceivedControl => "received_control", /** Messages from peers. */ ReceivedLog => "received_log", /** Messages from peers. */ ReceivedBulk => "received_bulk",
     /// Bytes of frames from peers, by class.
     ReceivedControlBytes => "received_control_bytes", /** Bytes from peers. */ ReceivedLogBytes => "received_log_bytes", /** Bytes from peers. */ ReceivedBulkBytes => "received_bulk_bytes",
-    /// Calls from clients.
+    /// Requests from clients.
     Calls => "calls",
-    /// Connections to peers that were settled.
+    /// Peer connections that were established.
     PeersConnected => "peers_connected",
-    /// Connections to peers that were lost.
+    /// Peer connections that were lost.
     PeersLost => "peers_lost",
-    /// Connections of clients that were settled.
+    /// Client connections that were established.
     ClientsConnected => "clients_connected",
-    /// Messages dropped because a peer's queue was full: the oldest goes.
+    /// Messages dropped, oldest first, because a peer's queue was full.
     DroppedFull => "dropped_full",
     /// Messages dropped because the peer is not connected.
     DroppedUnreachable => "dropped_unreachable",
-    /// Messages dropped because the peer's version does not know their kind.
+    /// Messages dropped because the peer's wire version does not support them.
     DroppedTooNew => "dropped_too_new",
-    /// Messages dropped because they exceed what the peer accepts.
+    /// Messages dropped because they exceed the peer's frame limit.
     DroppedOversize => "dropped_oversize",
     /// Messages for a group that this node does not run.
     UnknownGroup => "unknown_group",
-    /// Frames of a peer's earlier run, which arrived after its restart was known.
+    /// Frames and connections from an earlier incarnation of a peer that has restarted.
     StaleBoot => "stale_boot",
-    /// Another disk under a known node id.
+    /// Connections rejected because of the peer's disk ID.
     OtherDisk => "other_disk",
-    /// TLS handshakes that failed: an untrusted, expired or missing certificate among others.
+    /// Failed TLS handshakes, for example with an untrusted, expired or missing certificate.
     HandshakeFailed => "handshake_failed",
-    /// Handshakes or hellos that took too long.
+    /// Handshakes or hellos that timed out.
     HandshakeTimeout => "handshake_timeout",
-    /// A certificate without a name of our scheme.
+    /// A certificate without a `consensus://` name.
     UnnamedCertificate => "unnamed_certificate",
-    /// A hello that claims another node than the certificate names, or than was dialled.
+    /// A node ID that differs between the hello, the certificate and the node that was dialed.
     IdentityMismatch => "identity_mismatch",
-    /// A certificate of a role that may not speak this protocol.
+    /// A certificate whose role may not use this protocol.
     RoleRefused => "role_refused",
     /// A certificate or hello of another cluster.
     WrongCluster => "wrong_cluster",
@@ -79,23 +79,23 @@ counters! {
     UnknownVersion => "unknown_version",
     /// A first frame that is not a hello.
     BadHello => "bad_hello",
-    /// A frame longer than allowed; nothing was allocated for it.
+    /// A frame above the size limit. No memory was allocated for it.
     OversizeFrame => "oversize_frame",
-    /// Frames whose bytes are not a message.
+    /// Frames that could not be decoded.
     Undecodable => "undecodable",
-    /// Frames that were begun and not ended in time.
+    /// Frames that were not completed in time.
     FrameTimeout => "frame_timeout",
-    /// Connections that lost against another one between the same two nodes.
+    /// Connections superseded by another one between the same two nodes.
     Duplicate => "duplicate_connection",
-    /// New connections that had to prove their address first.
+    /// New connections that had to validate their address first.
     Retried => "retried",
-    /// New connections that were refused because there were too many.
+    /// New connections rejected because a limit was reached.
     TurnedAway => "turned_away",
-    /// Revoked certificates: handshakes that showed one, and connections that stood on one.
+    /// Handshakes and established connections with a revoked certificate.
     CertificateRevoked => "certificate_revoked",
-    /// Connections that ended because a certificate did.
+    /// Connections closed because a certificate expired.
     CertificateExpired => "certificate_expired",
-    /// Clients that were turned away because as many as are allowed were connected, in all or with their certificate.
+    /// Clients rejected by the total or the per-certificate connection limit.
     ClientsRefused => "clients_refused",
     /// Messages dropped because a setting that must be equal has another value on their sender.
     SettingsDiffer => "settings_differ",
@@ -103,12 +103,12 @@ counters! {
     DroppedEarly => "dropped_early",
 }
 
-/// How many peers are distinguished in the log.
+/// The most peers whose log messages are rate limited individually.
 const PEERS_MAX: usize = 1024;
-/// A peer is not written about again before this has passed.
-const SILENCE: Duration = Duration::from_secs(60);
+/// The minimum interval between log messages about one peer.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Counters of one endpoint. Cheap to raise, monotone, read at any time.
+/// The counters of one endpoint. They are monotonic, cheap to increment, and readable at any time.
 pub struct Stats {
     counts: [AtomicU64; Counter::ALL.len()],
     logged: Mutex<BTreeMap<String, (Instant, u64)>>,
@@ -167,8 +167,8 @@ impl Stats {
         self.add(total, bytes as u64);
     }
 
-    /// Counts, and logs at most one line a minute a peer: a client that connects a thousand times a
-    /// second fills no disk.
+    /// Increments a counter, and logs at most one line per minute and peer, so that a flood of
+    /// connections cannot fill the disk.
     pub(crate) fn refuse(&self, counter: Counter, peer: impl fmt::Display, why: impl fmt::Display) {
         self.add(counter, 1);
         self.log(counter, peer.to_string(), &why);
@@ -178,20 +178,19 @@ impl Stats {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if logged.len() >= PEERS_MAX && !logged.contains_key(&peer) {
-            logged.retain(|_, (since, _)| now.duration_since(*since) < SILENCE);
+            logged.retain(|_, (since, _)| now.duration_since(*since) < LOG_INTERVAL);
             if logged.len() >= PEERS_MAX {
-                // More peers than an operator would read about, such as a flood of made-up
-                // addresses: one line for all of them.
+                // Too many distinct peers, as in a flood of spoofed addresses, share one log line.
                 "others".clone_into(&mut peer);
             }
         }
         let known = logged.entry(peer.clone());
         let entry = known.and_modify(|entry| entry.1 += 1).or_insert((now, 0));
         let (since, silent) = *entry;
-        if silent == 0 || now.duration_since(since) >= SILENCE {
+        if silent == 0 || now.duration_since(since) >= LOG_INTERVAL {
             *entry = (now, 0);
             drop(logged);
-            // The reason alone, such as "timed out", does not say what has.
+            // A bare reason such as "timed out" needs a subject.
             let what = match counter {
                 Counter::PeersLost => "the connection is lost: ",
                 _ => "",

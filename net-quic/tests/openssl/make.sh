@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the files of this folder with OpenSSL: an authority, and node 3 with its key in every form that
-# OpenSSL writes. Nobody uses these keys for anything else. Run it in this folder.
+# Generates the files of this directory with OpenSSL: a CA, and node 3 with its key in every form that
+# OpenSSL writes. Nobody uses these keys for anything else. Run it in this directory.
 set -eu
 cluster=00000000000000000000000000000007
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout ca.key -out ca.pem -days 36500 \

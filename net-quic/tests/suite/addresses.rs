@@ -1,4 +1,4 @@
-//! Nodes and clients find each other by host name, and again when a name gets another address.
+//! Nodes and clients find each other by host name, also after the name's address has changed.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
@@ -19,7 +19,7 @@ use std::{
 };
 use tokio::{net::UdpSocket, sync::mpsc};
 
-/// A resolver whose names a test sets.
+/// A resolver whose records the test sets.
 #[derive(Clone, Default)]
 struct Names {
     addresses: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
@@ -45,13 +45,13 @@ fn host(text: &str) -> HostAddress {
     text.parse().unwrap()
 }
 
-/// Of two addresses of a node, the slower one is given up when the other has answered.
+/// When a node has two addresses, the slower handshake is abandoned once the other succeeds.
 #[tokio::test]
 async fn a_handshake_that_the_other_side_gives_up_has_not_failed() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     one.endpoint.serve(Echo, String::new);
-    // Passes on what the client sends, and nothing back.
+    // Forward only the client's packets, and drop the replies.
     let link = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = link.local_addr().unwrap();
     let identity = ca.issue(Role::Client).unwrap();
@@ -85,7 +85,7 @@ async fn a_handshake_that_the_other_side_gives_up_has_not_failed() {
     assert_eq!(one.count(Counter::HandshakeFailed), 0);
 }
 
-/// An address of this machine at which no node answers.
+/// A local address at which no node responds.
 fn nobody() -> (std::net::UdpSocket, SocketAddr) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
@@ -115,7 +115,7 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
     client.set_resolver(Arc::new(names.clone()));
     assert!(call(&client).await);
 
-    // The node moves, and its name with it.
+    // The node moves, and its name is updated.
     let moved = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 2);
     one.endpoint.close().await;
     let one = start(moved);
@@ -124,8 +124,8 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
     assert!(call(&client).await);
 }
 
-/// A router between a client and a node, which gives the client another address whenever it is told to. Returns where
-/// the client reaches it.
+/// A NAT between a client and a node, which changes the client's address on request. Returns the
+/// address that the client should dial.
 async fn router(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAddr {
     let local = SocketAddr::from(([127, 0, 0, 1], 0));
     let inside = UdpSocket::bind(local).await.unwrap();
@@ -153,7 +153,8 @@ async fn router(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAdd
     address
 }
 
-/// From Wi-Fi to mobile. The client would wait for the idle time-out, and then connect anew.
+/// As when switching from Wi-Fi to mobile data. Otherwise the client would wait for the idle
+/// timeout and reconnect.
 #[tokio::test]
 async fn a_client_whose_address_changes_keeps_its_connection() {
     let ca = authority();
@@ -197,7 +198,7 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
         node.endpoint.set_hosts(hosts.into());
     };
     let (mut one, two) = (node(&ca, 1, 1), node(&ca, 2, 1));
-    // Not known yet: a start does not wait for a name server.
+    // The name does not resolve yet, which must not delay the start.
     named(&one);
     named(&two);
     names.set("one", &[one.address]);
@@ -213,14 +214,14 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
     assert_eq!(two.hear().await, (NodeId(1), Message::Beat { number: 2 }));
 }
 
-/// The node with the lower id cannot dial this one, which is behind a router.
+/// The node with the lower ID cannot dial this one, which is behind a NAT.
 #[tokio::test]
 async fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace_it() {
     let ca = authority();
     let names = Names::default();
     let young = |id| {
         let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
-        // The next one has a quarter of it to stand before this one ends.
+        // The replacement has a quarter of this time to be established.
         settings.limits.connection_age = Duration::from_secs(3);
         start(settings)
     };
@@ -229,7 +230,7 @@ async fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_r
     two.endpoint.set_resolver(Arc::new(names.clone()));
     two.endpoint.set_hosts([(NodeId(1), host("one:7"))].into());
     two.connected_to(1).await;
-    // An attempt to reach port 0 fails at once.
+    // Dialing port 0 fails immediately.
     names.set("one", &[([127, 0, 0, 1], 0).into()]);
     until("an attempt to replace it has failed", || {
         two.count(Counter::HandshakeFailed) > 0
@@ -240,7 +241,8 @@ async fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_r
     assert!(one.lost.try_recv().is_err());
 }
 
-/// As `localhost` often has. An operator would look for a certificate that is refused.
+/// `localhost` often has both. A failed handshake would send the operator looking for a bad
+/// certificate.
 #[tokio::test]
 async fn a_node_that_is_down_is_no_failed_handshake_though_its_name_has_two_kinds_of_address() {
     let ca = authority();
@@ -254,11 +256,11 @@ async fn a_node_that_is_down_is_no_failed_handshake_though_its_name_has_two_kind
     one.endpoint.set_resolver(Arc::new(names.clone()));
     one.endpoint.set_hosts([(NodeId(2), host("two:7"))].into());
     let asked = || names.asked.load(SeqCst);
-    until("it has tried twice and begins anew", || asked() > 2).await;
+    until("it has tried twice and starts over", || asked() > 2).await;
     assert_eq!(one.count(Counter::HandshakeFailed), 0);
 }
 
-/// The first question is lost, and repeated.
+/// The first DNS query is lost and retried.
 #[tokio::test]
 async fn a_client_waits_for_a_slow_name_server() {
     struct Slow(SocketAddr);

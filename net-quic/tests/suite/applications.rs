@@ -1,4 +1,4 @@
-//! Applications that fail beside their commands: in snapshots, and when their node ends.
+//! Applications that fail outside `apply`: in snapshots, and when their node stops.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{PATIENCE, until};
@@ -28,7 +28,7 @@ use tokio::{
 
 type Frozen = Box<dyn Iterator<Item = Bytes> + Send>;
 
-/// Counts commands. The test makes its snapshots.
+/// Counts commands. The test supplies its snapshots.
 struct Count {
     count: u8,
     freeze: Arc<dyn Fn(u8) -> Frozen + Send + Sync>,
@@ -52,7 +52,7 @@ impl StateMachine for Count {
     }
 }
 
-/// One node and its folder.
+/// One node and its directory.
 struct Alone {
     dir: PathBuf,
     cluster: ClusterDir,
@@ -104,7 +104,7 @@ fn often() -> Limits {
     }
 }
 
-/// It is due at the same entry at every node and every start.
+/// The snapshot is due at the same entry on every node and at every start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_snapshots_panic_goes_on_without_them() {
     for placement in [Placement::Apart, Placement::Together] {
@@ -126,7 +126,7 @@ async fn a_node_whose_snapshots_panic_goes_on_without_them() {
     }
 }
 
-/// Waits for async code in each command, as the client of the crate `postgres` does.
+/// Blocks on async code in each command, as the client of the `postgres` crate does.
 struct Waits {
     in_place: bool,
 }
@@ -151,7 +151,7 @@ impl StateMachine for Waits {
     }
 }
 
-/// What is right on a laptop may not end all nodes on a server.
+/// Code that works on a laptop must not crash all nodes on a server.
 #[test]
 fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_threads() {
     for threads in [1, 2] {
@@ -213,7 +213,7 @@ async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
     assert_eq!(asked.await.unwrap().unwrap(), "waited");
 }
 
-/// An upgrade must not go on to the next node.
+/// A rolling upgrade must not proceed to the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() {
     let alone = Alone::new("unready");
@@ -229,11 +229,11 @@ async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() 
     assert_eq!(node.wait_until_ready().await, None);
     let why = node.wait().await.unwrap_err().to_string();
     assert!(why.contains("cannot be restored"), "{why}");
-    // A service may look now and then instead of waiting.
+    // A service may poll instead of waiting.
     assert!(node.wait().now_or_never().is_some());
 }
 
-/// Chunks without an end, until the test drops the other end of `released`.
+/// Yields chunks until the test drops the sender of `released`.
 fn endless(begun: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
     Box::new(iter::from_fn(move || {
         let _ = begun.send(());
@@ -242,7 +242,7 @@ fn endless(begun: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
     }))
 }
 
-/// Otherwise it would be written beside the next start of the node.
+/// Otherwise it would still be written while the node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_is_being_written_ends_with_its_node() {
     let alone = Alone::new("endless");
@@ -266,7 +266,7 @@ async fn a_snapshot_that_is_being_written_ends_with_its_node() {
     drop(release);
 }
 
-/// The log is read again, and its sessions must not expire earlier than they did.
+/// When the log is replayed, sessions must not expire earlier than they originally did.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
     let alone = Alone::new("sessions");

@@ -1,4 +1,4 @@
-//! Connections of clients: why a node refuses one, and how it ends one.
+//! Client connections: why a node rejects one, and how it closes one.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Echo, PATIENCE, authority, config, start};
@@ -10,8 +10,8 @@ use consensus_core::{
 use net_quic::{CallError, Client, Counter, Gateway, Limits, Role};
 use std::time::{Duration, Instant};
 
-/// It used to be "closed", whatever the node had said. With several threads the node's hello could come first, and the call
-/// was lost with the connection.
+/// The client must get the node's reason, not just "closed". With several threads, the node's hello
+/// must not be sent before the decision, or the request would be lost with the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_is_turned_away_learns_why() {
     let ca = authority();
@@ -31,7 +31,8 @@ async fn a_client_that_is_turned_away_learns_why() {
     assert!(refused.to_string().contains(why), "{refused}");
 }
 
-/// Another node sends it back to the leader each time. After hundreds of handshakes it said that no leader was known.
+/// Another node keeps redirecting it to the leader. It must back off and report the rejection,
+/// instead of making hundreds of handshakes and reporting that no leader is known.
 #[tokio::test]
 async fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press_it() {
     struct Follows;
@@ -56,7 +57,7 @@ async fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press
     let refused = loop {
         let call = second.call(ClientId(1), Sequence(1), Bytes::new(), time);
         match call.await {
-            // It was up while node 1 had the call.
+            // The timeout expired while node 1 had the request.
             Err(CallError::Timeout) => {}
             ended => break ended.unwrap_err().to_string(),
         }
@@ -68,9 +69,9 @@ async fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press
     assert!((1..40).contains(&handshakes), "{handshakes}");
 }
 
-/// A client may keep its connections for longer than the node does.
+/// A client may have a higher `connection_age` than the node.
 #[tokio::test]
-async fn a_node_answers_the_call_under_way_before_it_ends_an_old_connection() {
+async fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
     struct Slow;
     impl Gateway for Slow {
         async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
@@ -80,7 +81,8 @@ async fn a_node_answers_the_call_under_way_before_it_ends_an_old_connection() {
     }
     let ca = authority();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
-    // It ends a connection at twice this age, whatever is under way: longer than a busy machine holds up a call.
+    // The node closes a connection at twice this age even with requests in flight, so allow for a
+    // busy machine.
     settings.limits.connection_age = Duration::from_secs(2);
     let one = start(settings);
     one.endpoint.serve(Slow, String::new);

@@ -1,4 +1,4 @@
-//! Calls: many at a time, across nodes, and what a client may conclude when none is answered.
+//! Client requests: concurrency, routing, and what a client may conclude when there is no response.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{CLUSTER, Echo, Node, PATIENCE, authority, client, config, node, start};
@@ -33,7 +33,7 @@ fn done(sequence: u64, body: &[u8]) -> Answer {
     Answer::Done([&sequence.to_le_bytes()[..], body].concat().into())
 }
 
-/// Each `#[tokio::test]` has a runtime of its own, and a client in a `static` is made by one of them.
+/// Each `#[tokio::test]` has its own runtime, and a client in a `static` is created by one of them.
 #[test]
 fn a_client_outlives_runtimes_that_only_use_it_and_names_the_end_of_its_own() {
     let [nodes, first, second, third] = [(); 4].map(|()| Runtime::new().unwrap());
@@ -49,7 +49,7 @@ fn a_client_outlives_runtimes_that_only_use_it_and_names_the_end_of_its_own() {
     third.block_on(inspect()).unwrap();
     drop(first);
     let why = third.block_on(inspect()).unwrap_err().to_string();
-    assert!(why.contains("make another client"), "{why}");
+    assert!(why.contains("create another client"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,7 +80,7 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_answer
     assert_eq!(one.count(Counter::Calls), 4 * 4096);
 }
 
-/// Passes on what a client and `server` send each other, and counts the client's packets.
+/// Relays packets between a client and `server`, and counts the client's.
 async fn counting_relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -100,7 +100,7 @@ async fn counting_relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     (address, count)
 }
 
-/// Answers come together, so callers are woken together and ask again together.
+/// Responses arrive together, so their callers wake and send their next requests together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn callers_that_are_woken_together_share_their_packets() {
     const CALLERS: u64 = 200;
@@ -124,7 +124,7 @@ async fn callers_that_are_woken_together_share_their_packets() {
     }
     callers.join_all().await;
     let (packets, calls) = (packets.load(SeqCst) as u64, CALLERS * TURNS);
-    // A busy machine wakes them in smaller groups, and repeats some packets.
+    // A busy machine wakes them in smaller batches, and retransmits some packets.
     assert!(packets < calls / 10, "{packets} packets for {calls} calls");
 }
 
@@ -142,7 +142,7 @@ async fn a_call_without_an_answer_is_unknown_and_disturbs_no_other() {
             patience,
         )
     };
-    // To connect takes time as well.
+    // Allow time for connecting.
     assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
     let (never, other) = tokio::join!(call(b"never", SHORT), call(b"other", PATIENCE));
     assert_eq!(never, Err(CallError::Timeout));
@@ -152,7 +152,7 @@ async fn a_call_without_an_answer_is_unknown_and_disturbs_no_other() {
 }
 
 #[tokio::test]
-async fn a_call_that_was_never_sent_is_certain_not_to_be_carried_out() {
+async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     let ca = authority();
     let (one, not_serving) = (serving(&ca, 1), node(&ca, 2, 1));
     let client = client(&ca, Role::Client, &[&one, &not_serving]);
@@ -210,7 +210,8 @@ async fn clients_that_come_all_at_once_are_all_served_though_few_may_connect_at_
     assert!(one.count(Counter::TurnedAway) > 0);
 }
 
-/// The processes of a service may all have one certificate: old connections would keep its places from the new ones.
+/// All processes of a service may share one certificate, whose connection slots the old connections
+/// would use up.
 #[tokio::test]
 async fn a_client_closes_a_connection_that_it_has_replaced() {
     let ca = authority();
@@ -228,14 +229,14 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
     while one.count(Counter::ClientsConnected) < 3 {
         session.call("as before").await.unwrap();
     }
-    // It has another port, by what the program says.
+    // The program gives the node another port.
     let (other, _) = counting_relay(address).await;
     client.set_address(NodeId(1), other);
     session.call("as before").await.unwrap();
     assert_eq!(one.count(Counter::ClientsConnected), 4);
 }
 
-/// The other nodes would only send it back, and everybody with it.
+/// The other nodes would only redirect the client, and all its other callers, back to this one.
 #[tokio::test]
 async fn a_node_that_answers_others_is_not_left_because_one_call_takes_long() {
     let ca = authority();
@@ -256,16 +257,16 @@ async fn a_node_that_answers_others_is_not_left_because_one_call_takes_long() {
     }
     assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
     assert_eq!(two.count(Counter::Calls), 0);
-    // Nobody else has an answer either: it may be down.
+    // No other caller gets a response either, so the node may be down.
     assert_eq!(call(b"never", SHORT).await, Err(CallError::Timeout));
     assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
     assert_eq!(two.count(Counter::Calls), 1);
 }
 
-/// Unknown would have the caller repeat it in the session that has expired.
+/// `Unknown` would make the caller retry in the expired session.
 #[tokio::test]
-async fn a_call_for_which_no_new_session_is_opened_was_not_carried_out() {
-    /// Opens one session, forgets it, and is silent to those who want another.
+async fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
+    /// Opens one session, expires it, and ignores requests for another.
     struct Forgetful(AtomicUsize);
     impl Gateway for Forgetful {
         async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
@@ -347,9 +348,9 @@ async fn a_node_that_goes_down_answers_what_it_has_taken() {
     );
 }
 
-/// The connection is not read beyond the limit: the rest waits at the client.
+/// At the limit the node stops reading, so further requests wait at the client.
 #[tokio::test]
-async fn calls_under_way_on_one_connection_are_bounded() {
+async fn calls_in_flight_on_one_connection_are_bounded() {
     struct Counting {
         now: AtomicUsize,
         most: Arc<AtomicUsize>,
@@ -415,7 +416,7 @@ async fn an_operator_isolates_a_node_and_heals_it_again() {
     one.connected_to(2).await;
 }
 
-/// The certificate of a client says which cluster; a node of another gets no calls.
+/// A client's certificate names its cluster, and it sends no requests to a node of another.
 #[tokio::test]
 async fn a_client_of_another_authority_reaches_nobody() {
     let (ca, other) = (authority(), ClusterCa::generate(CLUSTER).unwrap());
@@ -430,7 +431,7 @@ async fn a_client_of_another_authority_reaches_nobody() {
     );
 }
 
-/// Answers with as many bytes as it is asked for.
+/// Responds with the requested number of bytes.
 struct Bulky;
 
 impl Gateway for Bulky {
@@ -440,7 +441,8 @@ impl Gateway for Bulky {
     }
 }
 
-/// Above the longest frame: in parts, on the same connection, and others are answered meanwhile.
+/// A response above the frame limit arrives in parts on the same connection, interleaved with
+/// others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_of_any_length_arrives_and_hurts_no_other_caller() {
     let ca = authority();
@@ -467,8 +469,8 @@ async fn an_answer_of_any_length_arrives_and_hurts_no_other_caller() {
     assert_eq!(one.count(Counter::ClientsConnected), 1);
 }
 
-/// A client of the first wire version gets *unknown* for an answer that is too long for it, on a connection
-/// that stays open.
+/// A client of wire version 1 gets *unknown* for an oversized response, and its connection stays
+/// open.
 #[tokio::test]
 async fn an_old_client_is_told_unknown_where_an_answer_is_too_long_for_it() {
     let ca = authority();

@@ -1,4 +1,4 @@
-//! A cluster's folder: certificates that are renewed, and nodes that are started in other ways than the usual one.
+//! `ClusterDir`: certificate renewal, and less common ways to start nodes.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{PATIENCE, until};
@@ -21,15 +21,15 @@ use std::{
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-struct Folder(PathBuf);
+struct TestDirectory(PathBuf);
 
-impl Folder {
+impl TestDirectory {
     fn new(name: &str) -> Self {
         let dir = format!("cluster-dir-{name}-{}", std::process::id());
         Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir))
     }
 
-    /// Issues certificates of some roles anew.
+    /// Reissues the certificates of some roles.
     fn renew(&self, names: &[&str], valid: Duration) {
         let authority = ClusterCa::load(&self.0).unwrap();
         for name in names {
@@ -39,7 +39,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -76,16 +76,16 @@ impl StateMachine for Count {
 }
 
 #[test]
-fn all_certificates_of_a_folder_are_renewed_by_one_call() {
-    let folder = Folder::new("all");
-    let cluster = ClusterDir::open_or_create(&folder.0, &free_addresses(2)).unwrap();
+fn one_call_renews_all_certificates_in_a_directory() {
+    let directory = TestDirectory::new("all");
+    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(2)).unwrap();
     let names = ["client", "node-1", "node-2", "operator"];
-    folder.renew(&names, DAY);
+    directory.renew(&names, DAY);
     let renewed = cluster.renew().unwrap();
     let roles: Vec<_> = renewed.iter().map(|name| name.role).collect();
     let nodes = [1, 2].map(|id| Role::Node(NodeId(id)));
     assert_eq!(roles, [Role::Client, nodes[0], nodes[1], Role::Operator]);
-    fs::remove_file(folder.0.join("ca.key")).unwrap();
+    fs::remove_file(directory.0.join("ca.key")).unwrap();
     for role in roles {
         let identity = cluster.identity(role).unwrap();
         assert!(identity.name().not_after > SystemTime::now() + 80 * DAY);
@@ -93,24 +93,27 @@ fn all_certificates_of_a_folder_are_renewed_by_one_call() {
     assert!(cluster.renew().is_err(), "the authority's key is elsewhere");
 }
 
-/// As `tempfile::tempdir` makes one, and as it is where a disk is to be mounted.
+/// Like a directory from `tempfile::tempdir`, or the mount point of an unmounted disk.
 #[test]
-fn a_folder_that_is_there_and_empty_is_refused_and_stays_empty() {
-    let folder = Folder::new("empty");
-    fs::create_dir(&folder.0).unwrap();
+fn an_existing_empty_directory_is_rejected_and_stays_empty() {
+    let directory = TestDirectory::new("empty");
+    fs::create_dir(&directory.0).unwrap();
     let open = |dir: &Path| ClusterDir::open_or_create(dir, &free_addresses(1));
-    let why = open(&folder.0).unwrap_err().to_string();
+    let why = open(&directory.0).unwrap_err().to_string();
     assert!(why.contains("mount the disk"), "{why}");
-    // As a new disk has it.
-    fs::create_dir(folder.0.join("lost+found")).unwrap();
-    let why = open(&folder.0).unwrap_err().to_string();
-    assert!(why.contains("name a folder that does not exist"), "{why}");
-    assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
-    open(&folder.0.join("cluster")).unwrap();
+    // A new file system has this directory.
+    fs::create_dir(directory.0.join("lost+found")).unwrap();
+    let why = open(&directory.0).unwrap_err().to_string();
+    assert!(
+        why.contains("name a directory that does not exist"),
+        "{why}"
+    );
+    assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+    open(&directory.0.join("cluster")).unwrap();
 }
 
 #[tokio::test]
-async fn a_cluster_for_a_test_goes_on_when_its_leader_is_stopped_and_leaves_no_folder_behind() {
+async fn a_test_cluster_survives_a_stopped_leader_and_removes_its_directory() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Count::default()).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
@@ -132,7 +135,7 @@ async fn a_cluster_for_a_test_goes_on_when_its_leader_is_stopped_and_leaves_no_f
 async fn a_node_of_a_cluster_for_a_test_restarts_from_a_snapshot() {
     let node = NodeId(1);
     let mut cluster = TestCluster::<Raft, _>::start(1, |dir, node| {
-        // The place for a state on disk.
+        // A state on disk would be stored here.
         assert!(dir.data(node).parent().unwrap().exists());
         Count::default()
     })
@@ -156,10 +159,10 @@ async fn a_node_of_a_cluster_for_a_test_restarts_from_a_snapshot() {
 
 #[test]
 fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
-    let folder = Folder::new("stray");
-    let cluster = ClusterDir::open_or_create(&folder.0, &free_addresses(1)).unwrap();
-    let file = |name: &str| folder.0.join(name);
-    // As a Mac leaves them.
+    let directory = TestDirectory::new("stray");
+    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(1)).unwrap();
+    let file = |name: &str| directory.0.join(name);
+    // macOS leaves such files behind.
     for name in ["._client.pem", "._client.key"] {
         fs::write(file(name), b"\x00\x05\x16\x07\x00\x02").unwrap();
     }
@@ -172,7 +175,7 @@ fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
     let [saved, used] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
     assert_eq!(saved, used);
 
-    folder.renew(&["node-1", "operator"], DAY);
+    directory.renew(&["node-1", "operator"], DAY);
     fs::write(file("client.pem"), "").unwrap();
     let error = cluster.renew().unwrap_err().to_string();
     assert!(error.contains("client.pem"), "{error}");
@@ -183,13 +186,13 @@ fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
     }
 }
 
-/// A node that goes on without it accepts keys that have leaked.
+/// A node that ran without the list would accept leaked keys.
 #[test]
 fn a_list_on_a_disk_that_is_not_mounted_is_missed() {
-    let folder = Folder::new("unmounted");
-    let cluster = ClusterDir::open_or_create(&folder.0, &free_addresses(1)).unwrap();
+    let directory = TestDirectory::new("unmounted");
+    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(1)).unwrap();
     cluster.identity(Role::Client).unwrap();
-    symlink("unmounted/revoked.pem", folder.0.join("revoked.pem")).unwrap();
+    symlink("unmounted/revoked.pem", directory.0.join("revoked.pem")).unwrap();
     let error = cluster.identity(Role::Client).unwrap_err().to_string();
     assert!(
         error.contains("revoked.pem") && error.contains("mount its disk"),
@@ -197,20 +200,20 @@ fn a_list_on_a_disk_that_is_not_mounted_is_missed() {
     );
 }
 
-/// Its holder would be refused until all nodes have read the new authority's certificate.
+/// A renewed certificate would be rejected until all nodes trust the new CA.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_day() {
-    let folder = Folder::new("exchanged");
-    let cluster = ClusterDir::open_or_create(&folder.0, &free_addresses(1)).unwrap();
-    let old = ClusterCa::load(&folder.0).unwrap();
+    let directory = TestDirectory::new("exchanged");
+    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(1)).unwrap();
+    let old = ClusterCa::load(&directory.0).unwrap();
     let started = cluster.start::<Raft, _>(NodeId(1), Count::default());
     let _one = started.await.unwrap();
     let renew = |valid| {
-        let file = |ending: &str| folder.0.join(format!("operator.{ending}"));
+        let file = |ending: &str| directory.0.join(format!("operator.{ending}"));
         old.renew(&file("pem"), &file("key"), valid).unwrap();
     };
     renew(20 * DAY);
-    ClusterCa::replace(&folder.0).unwrap();
+    ClusterCa::replace(&directory.0).unwrap();
     let operator = cluster.operator().unwrap();
     operator.inspect(NodeId(1), PATIENCE).await.unwrap();
     let is_of_old = || old.has_issued(&cluster.identity(Role::Operator).unwrap().chain()[0]);
@@ -219,16 +222,16 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
     assert!(!is_of_old());
 }
 
-/// Node 1 has settings of its own, node 2 is a host, and an operator asks both.
+/// Node 1 has custom settings, node 2 is a host, and an operator queries both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
-    let folder = Folder::new("outlive");
-    let cluster = ClusterDir::open_or_create(&folder.0, &free_addresses(2)).unwrap();
+    let directory = TestDirectory::new("outlive");
+    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(2)).unwrap();
     let valid = Duration::from_secs(8);
-    folder.renew(&["node-1", "node-2", "operator"], valid);
+    directory.renew(&["node-1", "node-2", "operator"], valid);
     let ended = SystemTime::now() + valid + Duration::from_secs(1);
-    // Where it is not, certificates are not renewed before the start.
-    let (key, away) = (folder.0.join("ca.key"), folder.0.join("away"));
+    // Hide the CA's key, so that the certificates are not renewed before the start.
+    let (key, away) = (directory.0.join("ca.key"), directory.0.join("away"));
     fs::rename(&key, &away).unwrap();
     let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
     let one = cluster.start_with(settings, cluster.log_limits(), Count::default());
@@ -246,13 +249,13 @@ async fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificate
     }
 }
 
-/// As `cargo xtask certs DIR --replace operator` leaves the folder.
+/// The directory is as `cargo xtask certs DIR --replace operator` leaves it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_refuses_a_key_that_its_folder_revokes() {
-    let folder = Folder::new("revoked");
+async fn a_node_rejects_a_key_that_its_directory_revokes() {
+    let directory = TestDirectory::new("revoked");
     let addresses = free_addresses(1);
-    let cluster = ClusterDir::open_or_create(&folder.0, &addresses).unwrap();
-    let file = |name: &str| folder.0.join(name);
+    let cluster = ClusterDir::open_or_create(&directory.0, &addresses).unwrap();
+    let file = |name: &str| directory.0.join(name);
     fs::create_dir(file("stolen")).unwrap();
     for name in ["ca.pem", "operator.pem", "operator.key"] {
         fs::copy(file(name), file("stolen").join(name)).unwrap();
@@ -270,7 +273,7 @@ async fn a_node_refuses_a_key_that_its_folder_revokes() {
     inspect(&thief).await.unwrap();
     one.shutdown().await.unwrap();
 
-    let authority = ClusterCa::load(&folder.0).unwrap();
+    let authority = ClusterCa::load(&directory.0).unwrap();
     let old = cluster.identity(Role::Operator).unwrap();
     let list = authority.revoke(&[&old.chain()[0]]).unwrap();
     let list = pem::encode(&pem::Pem::new("X509 CRL", list.to_vec()));
@@ -289,12 +292,12 @@ fn settings_at<A: Runnable>(cluster: &ClusterDir, node: NodeId, at: SocketAddr) 
     settings
 }
 
-/// As where names are all that is known when the folder is made.
+/// For clusters of which only the host names are known when the directory is created.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_told_each_others_hosts_after_the_start_and_any_of_them_answers_reads() {
-    let folder = Folder::new("hosts");
+    let directory = TestDirectory::new("hosts");
     let unknown = ["0.0.0.0:0".parse().unwrap(); 2];
-    let cluster = ClusterDir::open_or_create(&folder.0, &unknown).unwrap();
+    let cluster = ClusterDir::open_or_create(&directory.0, &unknown).unwrap();
     let hosts: Vec<(NodeId, HostAddress)> = (1..)
         .map(NodeId)
         .zip(free_addresses(2))

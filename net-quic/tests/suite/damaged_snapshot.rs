@@ -1,4 +1,4 @@
-//! A disk that damages a snapshot under a running node.
+//! A snapshot that is corrupted on disk while its node runs.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Everything, PATIENCE, until};
@@ -7,7 +7,7 @@ use net_quic::{ClusterDir, processes::free_addresses};
 use raft::Raft;
 use std::{fs, path::Path};
 
-/// The leader has no other way to bring it up to date: its log begins after the snapshot.
+/// The leader's log starts after the snapshot, so it has no other way to catch the node up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
     let dir = format!("damaged-snapshot-{}", std::process::id());

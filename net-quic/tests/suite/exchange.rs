@@ -1,4 +1,4 @@
-//! Peers exchange messages, clients call: what works when no node misbehaves.
+//! Peer messages and client requests when no node misbehaves.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Echo, Message, PATIENCE, authority, client, introduce, node};

@@ -1,4 +1,4 @@
-//! Clusters that are founded with data from elsewhere.
+//! Clusters that are bootstrapped from existing data.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{PATIENCE, until};
@@ -22,10 +22,10 @@ use std::{
     },
 };
 
-/// How many numbers there are before the cluster.
+/// The size of the set before the cluster exists.
 const OLD: u32 = 1_000;
 
-/// A set of numbers that the test can look at.
+/// A set of numbers that the test can inspect.
 #[derive(Clone, Default)]
 struct Numbers(Arc<Mutex<BTreeSet<u32>>>);
 
@@ -64,25 +64,25 @@ impl StateMachine for Numbers {
     }
 }
 
-struct Folder(PathBuf);
+struct TestDirectory(PathBuf);
 
-impl Folder {
+impl TestDirectory {
     fn new(name: &str) -> Self {
         let name = format!("existing-{name}-{}", std::process::id());
-        let folder = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&folder.0);
-        fs::create_dir_all(&folder.0).unwrap();
-        folder
+        let directory = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
+        let _ = fs::remove_dir_all(&directory.0);
+        fs::create_dir_all(&directory.0).unwrap();
+        directory
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Starts the founders around empty states, and waits until each has the numbers below `end`.
+/// Starts the initial members with empty states, and waits until each has the numbers below `end`.
 async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNode<A>> {
     let (mut nodes, mut states) = (Vec::new(), Vec::new());
     for id in 1..=3 {
@@ -98,19 +98,19 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
 }
 
 async fn is_kept_by<A: LogProtocol>() {
-    let folder = Folder::new(A::NAME);
-    let dir = folder.0.join("cluster");
+    let directory = TestDirectory::new(A::NAME);
+    let dir = directory.0.join("cluster");
     let found = || recovery::found_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
     let cluster = found().unwrap();
     let again = found();
     assert!(matches!(again, Err(RecoveryError::Exists(_))), "{again:?}");
-    let left = fs::read_dir(&folder.0).unwrap().count();
+    let left = fs::read_dir(&directory.0).unwrap().count();
     assert_eq!(left, 1, "only the cluster is left");
 
     let mut nodes = start::<A>(&cluster, OLD).await;
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     session.call(OLD.to_le_bytes().to_vec()).await.unwrap();
-    // The founders have taken no snapshot of their own: this one gets what their log began with.
+    // No member has taken a snapshot yet, so this node receives the initial one.
     let (late, address) = (Numbers::default(), free_addresses(1)[0]);
     let joined = cluster.join::<A, _>(NodeId(4), address, late.clone(), PATIENCE);
     nodes.push(joined.await.unwrap());
@@ -134,7 +134,7 @@ async fn existing_data_reaches_nodes_of_multipaxos_that_join_later_and_survives_
     is_kept_by::<MultiPaxos>().await;
 }
 
-/// Stands for a database file, which is still there after a restart.
+/// Models a database file, which survives a restart.
 #[derive(Clone, Default)]
 struct OnDisk {
     applied: Arc<AtomicU64>,
@@ -166,11 +166,11 @@ impl StateMachine for OnDisk {
     }
 }
 
-/// It would lack acknowledged commands until the log is carried out again.
+/// It would lack acknowledged commands until the log had been replayed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
-    let folder = Folder::new("disk");
-    let (dir, addresses) = (folder.0.join("cluster"), free_addresses(1));
+    let directory = TestDirectory::new("disk");
+    let (dir, addresses) = (directory.0.join("cluster"), free_addresses(1));
     let cluster = recovery::found_with::<Raft, _>(OnDisk::default(), &dir, &addresses).unwrap();
     let state = OnDisk::default();
     for _ in 0..2 {
@@ -185,8 +185,8 @@ async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
 /// The new group would skip its first commands.
 #[test]
 fn a_state_that_has_applied_another_log_founds_no_cluster() {
-    let folder = Folder::new("used");
-    let dir = folder.0.join("cluster");
+    let directory = TestDirectory::new("used");
+    let dir = directory.0.join("cluster");
     let used = OnDisk::default();
     used.applied.store(7, SeqCst);
     let refused = recovery::found_with::<Raft, _>(used, &dir, &free_addresses(1));
@@ -195,14 +195,15 @@ fn a_state_that_has_applied_another_log_founds_no_cluster() {
         why.contains("entry 7") && why.contains("`restore`"),
         "{why}"
     );
-    assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 0);
 }
 
-/// The nodes skipped, and acknowledged, every command up to the index of the old state.
+/// Otherwise the nodes would acknowledge commands up to the old state's index without applying
+/// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_used_state_is_refused_beside_a_blank_or_a_restored_log() {
-    let folder = Folder::new("foreign");
-    let (blank, restored) = (folder.0.join("blank"), folder.0.join("restored"));
+    let directory = TestDirectory::new("foreign");
+    let (blank, restored) = (directory.0.join("blank"), directory.0.join("restored"));
     let clusters = [
         ClusterDir::open_or_create(&blank, &free_addresses(1)).unwrap(),
         recovery::found_with::<Raft, _>(OnDisk::default(), &restored, &free_addresses(1)).unwrap(),
@@ -210,7 +211,7 @@ async fn a_used_state_is_refused_beside_a_blank_or_a_restored_log() {
     for cluster in clusters {
         let used = OnDisk::default();
         used.applied.store(7, SeqCst);
-        // A refused start must not make the next one succeed.
+        // A rejected start must not make the next one succeed.
         for _ in 0..2 {
             let refused = cluster.start::<Raft, _>(NodeId(1), used.clone()).await;
             let why = net_quic::explain(&refused.unwrap_err());

@@ -1,4 +1,4 @@
-//! Clients while some nodes are down, full, or hang: every other node still serves them.
+//! Clients are still served while some nodes are down, full or hung.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Echo, Node, PATIENCE, authority, client, config, node, start};
@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use net_quic::{Client, ClusterCa, Gateway, Limits, Role};
 use tokio::net::UdpSocket;
 
-/// Refuses every call.
+/// Rejects every request.
 struct Refuses(Refusal);
 
 impl Gateway for Refuses {
@@ -43,7 +43,7 @@ async fn a_node_that_is_down_hides_none_of_those_behind_it() {
     assert!(matches!(call.await, Ok(Answer::Done(_))));
 }
 
-/// It refuses before it looks whether it leads.
+/// A node reports a full disk before it checks whether it leads.
 #[tokio::test]
 async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     let ca = authority();
@@ -53,7 +53,7 @@ async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     client.session(PATIENCE).await.unwrap();
 }
 
-/// Calls wait at the client while a node does not read, and nobody takes back what has been queued.
+/// While a node does not read, requests queue at the client, and cancelling does not dequeue them.
 #[tokio::test]
 async fn calls_that_were_given_up_fill_only_so_much_memory() {
     struct Hangs;
@@ -72,7 +72,7 @@ async fn calls_that_were_given_up_fill_only_so_much_memory() {
     let body = Bytes::from(vec![0; 1 << 20]);
     let call = || client.call_at(NodeId(1), ClientId(1), Sequence(1), body.clone(), PATIENCE);
     for number in 0..300 {
-        // Each is sent, and given up at once.
+        // Each request is sent and immediately cancelled.
         let answered = call().now_or_never();
         assert!(answered.is_none() || number > 200, "{answered:?}");
     }

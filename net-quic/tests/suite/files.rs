@@ -1,4 +1,4 @@
-//! Certificates and keys as files, and errors that name what is wrong.
+//! Certificate and key files, and errors that name the problem.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{CLUSTER, authority, config, node};
@@ -6,10 +6,10 @@ use consensus_core::NodeId;
 use net_quic::{ClusterCa, Endpoint, Identity, NetError, Role};
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
-/// A folder of its own for each test, gone when it ends.
-struct Folder(PathBuf);
+/// A per-test directory, removed on drop.
+struct TestDirectory(PathBuf);
 
-impl Folder {
+impl TestDirectory {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("net-quic-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
@@ -20,7 +20,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -28,10 +28,10 @@ impl Drop for Folder {
 
 #[tokio::test]
 async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
-    let folder = Folder::new("authority");
+    let directory = TestDirectory::new("authority");
     let ca = authority();
-    ca.save(&folder.0).unwrap();
-    let again = ClusterCa::load(&folder.0).unwrap();
+    ca.save(&directory.0).unwrap();
+    let again = ClusterCa::load(&directory.0).unwrap();
     let mut one = node(&ca, 1, 1);
     let mut two = node(&again, 2, 1);
     crate::cluster::introduce(&[&one, &two]);
@@ -42,17 +42,17 @@ async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
 
 #[test]
 fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
-    let folder = Folder::new("identity");
+    let directory = TestDirectory::new("identity");
     let ca = authority();
-    ca.save(&folder.0).unwrap();
+    ca.save(&directory.0).unwrap();
     let identity = ca.issue(Role::Node(NodeId(3))).unwrap();
-    let (pem, key) = (folder.file("node-3.pem"), folder.file("node-3.key"));
+    let (pem, key) = (directory.file("node-3.pem"), directory.file("node-3.key"));
     identity.save(&pem, &key).unwrap();
     assert_eq!(
         fs::metadata(&key).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    let read = Identity::load(&pem, &key, &folder.file("ca.pem")).unwrap();
+    let read = Identity::load(&pem, &key, &directory.file("ca.pem")).unwrap();
     assert_eq!(
         (read.name().cluster, read.name().role),
         (CLUSTER, Role::Node(NodeId(3)))
@@ -60,7 +60,7 @@ fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
     assert_eq!(read.key(), identity.key());
 
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
-    let error = Identity::load(&pem, &key, &folder.file("ca.pem")).unwrap_err();
+    let error = Identity::load(&pem, &key, &directory.file("ca.pem")).unwrap_err();
     assert!(
         matches!(error, NetError::KeyExposed { mode: 0o640, .. }),
         "{error}"
@@ -70,13 +70,13 @@ fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
 
 #[test]
 fn an_error_names_the_file() {
-    let folder = Folder::new("errors");
-    authority().save(&folder.0).unwrap();
-    let (ca, key) = (folder.file("ca.pem"), folder.file("ca.key"));
-    let missing = folder.file("missing.pem");
+    let directory = TestDirectory::new("errors");
+    authority().save(&directory.0).unwrap();
+    let (ca, key) = (directory.file("ca.pem"), directory.file("ca.key"));
+    let missing = directory.file("missing.pem");
     let error = Identity::load(&missing, &key, &ca).unwrap_err();
     assert!(error.to_string().contains("missing.pem"), "{error}");
-    let junk = folder.file("junk.pem");
+    let junk = directory.file("junk.pem");
     fs::write(&junk, "not a certificate").unwrap();
     let error = Identity::load(&junk, &key, &ca).unwrap_err();
     assert!(error.to_string().contains("junk.pem"), "{error}");

@@ -1,4 +1,4 @@
-//! Nodes whose messages are shorter than what a log sends at a time by default.
+//! Nodes whose frame limit is below the default size of a log batch.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::PATIENCE;
@@ -17,7 +17,7 @@ async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
     started.await.unwrap()
 }
 
-/// The group cannot decide without it, so the leader sends it as much at a time as it may.
+/// The follower is needed for a quorum, so the leader sends it batches of the maximum size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_needed_follower_catches_up_by_short_messages() {
     let dir = format!("frames-{}", std::process::id());

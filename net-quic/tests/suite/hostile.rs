@@ -33,7 +33,7 @@ async fn call(client: &Client, number: u64) -> Answer {
     called.await.expect("an answer")
 }
 
-/// The node still serves: an honest peer connects, and its messages arrive.
+/// Checks that the node still works: an honest peer connects, and its messages arrive.
 async fn lives(ca: &ClusterCa, one: &mut Node) {
     let mut two = node(ca, 2, 1);
     introduce(&[one, &two]);
@@ -42,7 +42,7 @@ async fn lives(ca: &ClusterCa, one: &mut Node) {
     assert_eq!(one.hear().await, (NodeId(2), Message::Beat { number: 7 }));
 }
 
-/// An authority of the test's own making, which issues what no honest one would.
+/// A CA that issues deliberately invalid certificates.
 struct Forger {
     params: CertificateParams,
     key: KeyPair,
@@ -62,7 +62,7 @@ impl Forger {
         }
     }
 
-    /// A certificate of node `id` for these purposes; signed by itself when `signs` is false.
+    /// A certificate of node `id` for these purposes. Self-signed if `signs` is false.
     fn issue(&self, id: u16, purposes: &[ExtendedKeyUsagePurpose], signs: bool) -> Identity {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::default();
@@ -89,7 +89,7 @@ const BOTH: [ExtendedKeyUsagePurpose; 2] = [
     ExtendedKeyUsagePurpose::ClientAuth,
 ];
 
-/// X1: a certificate that signs itself, one for servers only, and none at all.
+/// X1: a self-signed certificate, a server-only certificate, and no certificate.
 #[tokio::test]
 async fn a_certificate_that_proves_nothing_is_refused() {
     let forger = Forger::new();
@@ -104,7 +104,7 @@ async fn a_certificate_that_proves_nothing_is_refused() {
         let dialling = hostile::config(&identity, shows, PEER, None).unwrap();
         let dialled = raw::dial(one.address, 1, dialling).await;
         if let Ok(dialled) = dialled {
-            // The dialer is done before the other side has judged.
+            // The dialer completes its handshake before the listener has verified the certificate.
             dialled.connection.closed().await;
         }
         until(what, || one.count(Counter::HandshakeFailed) == refused).await;
@@ -116,8 +116,8 @@ async fn a_certificate_that_proves_nothing_is_refused() {
     one.connected_to(2).await;
 }
 
-/// X9: a certificate is revoked. Its connections end at once, no handshake with it succeeds any more,
-/// and no other connection notices; without a restart.
+/// X9: revoking a certificate, without a restart, closes its connections immediately and fails its
+/// handshakes. Other connections are not affected.
 #[tokio::test]
 async fn a_revoked_certificate_is_turned_out_and_not_let_in_again() {
     let ca = authority();
@@ -145,7 +145,7 @@ async fn a_revoked_certificate_is_turned_out_and_not_let_in_again() {
         one.endpoint.connected() == [NodeId(3)]
     })
     .await;
-    // It dials, or is dialled, again and again.
+    // The revoked node keeps dialing or being dialed.
     let before = one.count(Counter::CertificateRevoked);
     let knocked = raw::dial(one.address, 1, raw::config(&stolen, PEER, None)).await;
     if let Ok(knocked) = knocked {
@@ -167,8 +167,8 @@ async fn a_revoked_certificate_is_turned_out_and_not_let_in_again() {
     assert_eq!(one.endpoint.connected(), [NodeId(3)]);
 }
 
-/// X9: a list applies to the certificates of the authority that signed it, and to no other's: both
-/// may be trusted while one replaces the other.
+/// X9: a revocation list applies only to certificates of the CA that signed it. Both CAs may be
+/// trusted during a rotation.
 #[tokio::test]
 async fn a_list_of_the_old_authority_refuses_nobody_of_the_new() {
     let (old, new) = (authority(), authority());
@@ -182,13 +182,13 @@ async fn a_list_of_the_old_authority_refuses_nobody_of_the_new() {
     assert_eq!(one.count(Counter::HandshakeFailed), 0);
 }
 
-/// NW-08: authorities are exchanged while a client calls without a pause. Not one call fails; at the
-/// end a certificate of the old authority is refused.
+/// NW-08: the CA is rotated under continuous load without a failed request. Afterwards a
+/// certificate of the old CA is rejected.
 #[tokio::test]
 async fn nw_08_rotation_under_load_fails_no_request() {
     let (old, new) = (authority(), authority());
     let both = vec![old.certificate().clone(), new.certificate().clone()];
-    // Only the clients replace connections, or a call on its way could meet the end of one.
+    // Only the clients replace connections. Otherwise a request in flight could be cut off.
     let one = start(config(node_identity(&old, 1), 1, 1));
     one.endpoint.serve(Echo, String::new);
     let connect = |ca: &ClusterCa, trust: Vec<CertificateDer<'static>>| {
@@ -199,8 +199,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         };
         Client::connect([(NodeId(1), one.address)].into(), &identity, limits, None).unwrap()
     };
-    // Operators give both authorities to clients first, then to nodes. Then each gets a new
-    // certificate.
+    // Operators give both CAs first to clients, then to nodes. Then each gets a new certificate.
     let mut caller = connect(&old, both.clone());
     let mut number = 0;
     for (authority, trust, next) in [
@@ -230,7 +229,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
     println!("{number} calls during two exchanges of authority, none failed");
 }
 
-/// X9: what an operator watches, so that no certificate ends unnoticed.
+/// X9: operators monitor this value, so that no certificate expires unnoticed.
 #[tokio::test]
 async fn a_node_says_how_long_its_certificate_lasts() {
     let ca = authority();
@@ -244,7 +243,7 @@ async fn a_node_says_how_long_its_certificate_lasts() {
     assert!(one.endpoint.certificate_expires() <= day);
 }
 
-/// Counts the lines that a log would get.
+/// Counts log lines.
 struct Lines(Arc<AtomicU64>);
 
 impl tracing::Subscriber for Lines {
@@ -263,13 +262,13 @@ impl tracing::Subscriber for Lines {
     fn exit(&self, _: &tracing::Id) {}
 }
 
-/// NW-02: forty tries are counted one by one and written about once.
+/// NW-02: forty attempts are all counted, but logged only once.
 #[tokio::test]
 async fn nw_02_a_stranger_who_knocks_again_and_again_fills_no_log() {
     let lines = Arc::new(AtomicU64::new(0));
     let _logged = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
-    // With a single subscriber, the first thread that logs a line decides whether it is ever logged: perhaps that of another test,
-    // which has none.
+    // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
+    // it is enabled. That may be another test's thread, which has no subscriber.
     let _asked_too = tracing::Dispatch::new(Lines(Arc::clone(&lines)));
     let ca = authority();
     let one = node(&ca, 1, 1);
@@ -294,7 +293,7 @@ async fn nw_02_a_stranger_who_knocks_again_and_again_fills_no_log() {
     assert_eq!(lines.load(Relaxed), 1);
 }
 
-/// X5, X8: packets that are no QUIC, and such as look like it.
+/// X5, X8: packets that are not QUIC, some of which resemble it.
 #[tokio::test]
 async fn packets_of_noise_disturb_nobody() {
     let ca = authority();
@@ -307,7 +306,7 @@ async fn packets_of_noise_disturb_nobody() {
                 noise ^= noise << 13;
                 noise ^= noise >> 7;
                 noise ^= noise << 17;
-                // A third with the first bytes of a long header, so that they are looked into.
+                // Start a third of them with a long header, so that they are parsed further.
                 match (at, length % 3) {
                     (0, 0) => 0xc0 | noise as u8,
                     (1..=3, 0) => 0,
@@ -323,8 +322,8 @@ async fn packets_of_noise_disturb_nobody() {
     lives(&ca, &mut one).await;
 }
 
-/// X6, NW-05: more handshakes at once than are allowed. Those above the limit are refused or prove
-/// their address first; none of it is remembered, and a peer gets in.
+/// X6, NW-05: handshakes above the limit are rejected or must validate their address. They leave no
+/// state, and a peer can still connect.
 #[tokio::test]
 async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
     let ca = authority();
@@ -348,19 +347,19 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
                     dialled.connection.closed().await;
                 }
             };
-            // Some are never answered: those that the node does not remember.
+            // Handshakes for which the node keeps no state may never get a reply.
             let _ = tokio::time::timeout(Duration::from_secs(2), knock).await;
         });
     }
     flood.join_all().await;
     let turned = one.count(Counter::Retried) + one.count(Counter::TurnedAway);
-    // Beyond these the library drops packets before the node sees them.
+    // Quinn drops further packets before the node sees them.
     assert!(turned >= 8, "{turned} of 200 were held off");
     lives(&ca, &mut one).await;
 }
 
-/// X6, X8: one address begins as many handshakes as it may, and does not end them. Meanwhile a
-/// client from another address is let in and served.
+/// X6, X8: one address fills its handshake quota and stalls. A client from another address is still
+/// served.
 #[tokio::test]
 async fn x8_one_address_cannot_keep_others_from_the_door() {
     let ca = authority();
@@ -368,7 +367,7 @@ async fn x8_one_address_cannot_keep_others_from_the_door() {
     settings.limits.handshakes_unvalidated = 4;
     settings.limits.handshakes = 8;
     settings.limits.handshakes_from_one = 4;
-    // No handshake ends for being slow.
+    // Keep stalled handshakes from timing out.
     settings.limits.handshake_deadline = 10 * PATIENCE;
     let one = start(settings);
     one.endpoint.serve(Echo, String::new);
@@ -400,8 +399,8 @@ async fn x8_one_address_cannot_keep_others_from_the_door() {
     assert_eq!(one.count(Counter::ClientsConnected), 1);
 }
 
-/// X6: connections that never send anything again. Up to the limit they are kept, above it they are
-/// turned away, and a client that was there is served as before.
+/// X6: idle connections are kept up to the limit and rejected above it. An existing client is still
+/// served.
 #[tokio::test]
 async fn idle_connections_are_bounded_and_disturb_no_client() {
     let ca = authority();
@@ -434,8 +433,7 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
     }
 }
 
-/// X6: a client that opens one connection after another takes its own places, and none of other
-/// clients.
+/// X6: a client that leaks connections uses up only the slots of its own certificate.
 #[tokio::test]
 async fn x6_one_certificate_cannot_take_all_the_places_of_clients() {
     let ca = authority();
@@ -459,7 +457,7 @@ async fn x6_one_certificate_cannot_take_all_the_places_of_clients() {
     assert_eq!(one.count(Counter::ClientsRefused), 16);
     let honest = client(&ca, Role::Client, &[&one]);
     call(&honest, 1).await;
-    // And a place that is left is free again.
+    // A released slot can be used again.
     kept.clear();
     until("one of its own is taken again", || {
         one.count(Counter::ClientsConnected) == 5
@@ -471,8 +469,8 @@ async fn x6_one_certificate_cannot_take_all_the_places_of_clients() {
     until("it is let in", || one.count(Counter::ClientsConnected) == 6).await;
 }
 
-/// NW-05: streams that are opened and never finished: three a connection, and one that does not even
-/// say its class ends the connection.
+/// NW-05: unfinished streams are limited to three per connection, and one that never sends its
+/// class closes the connection.
 #[tokio::test]
 async fn streams_that_are_never_finished_are_bounded() {
     let ca = authority();
@@ -490,7 +488,7 @@ async fn streams_that_are_never_finished_are_bounded() {
         stream.write_all(&[class]).await.unwrap();
         streams.push(stream);
     }
-    // The third is known to the node by its place alone once a fourth is wanted.
+    // The node learns of the third stream only implicitly, when a fourth is requested.
     let mut mute = dialled.connection.open_uni().await.unwrap();
     let fourth = tokio::time::timeout(Duration::from_millis(100), dialled.connection.open_uni());
     assert!(fourth.await.is_err(), "a fourth stream was let through");
@@ -501,8 +499,9 @@ async fn streams_that_are_never_finished_are_bounded() {
     lives(&ca, &mut one).await;
 }
 
-/// RUSTSEC-2026-0339, -0340 and -0523, which concern the way in which connections are set up here: this is never built with
-/// an older QUIC state machine. The manifest counts too, for only that reaches those who depend on this package.
+/// RUSTSEC-2026-0339, -0340 and -0523 affect how connections are set up here, so the QUIC state
+/// machine must not be older than their fixes. The manifest is checked too, because dependents do
+/// not use the lock file.
 #[test]
 fn the_quic_library_is_not_older_than_its_advisories() {
     let parts = |version: &str| -> Vec<u64> {

@@ -1,5 +1,5 @@
-//! Authentication: every connection that must not be accepted (RELIABILITY X, SCENARIOS NW) is
-//! refused and counted under its own name, and the node lives on.
+//! Authentication: each kind of invalid connection is rejected and has its own counter, and the
+//! node keeps running.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
@@ -31,15 +31,15 @@ pub(crate) async fn knock(
     let dialled = raw::dial(node.address, 1, raw::config(identity, alpn, None))
         .await
         .ok()?;
-    // A refusal may come before anything could be said.
+    // The rejection may arrive before anything is sent.
     if let Ok((mut send, _recv)) = dialled.connection.open_bi().await {
         let _ = send.write_all(first).await;
     }
     Some(dialled)
 }
 
-/// Checks that the attempt was counted under this name and its connection closed, and that an
-/// honest node can still connect.
+/// Checks that the attempt incremented `counter` and was closed, and that an honest node can still
+/// connect.
 async fn refused(ca: &ClusterCa, one: &mut Node, knocked: Option<Raw>, counter: Counter) {
     until(&format!("{} is counted", counter.name()), || {
         one.count(counter) == 1
@@ -72,8 +72,8 @@ async fn check(
 /// X1.
 #[tokio::test]
 async fn a_certificate_of_another_authority_is_refused() {
-    // The same cluster by name, and node 1 trusted: only its own certificate is from another
-    // authority.
+    // The cluster ID matches and node 1 is trusted. Only the dialer's own certificate is from
+    // another CA.
     let identity =
         |ca: &ClusterCa| node_identity(&authority(), 2).trusting(vec![ca.certificate().clone()]);
     check(
@@ -132,8 +132,7 @@ async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
     .await;
 }
 
-/// A node that dials checks which node it has reached: here the certificate of node 3 answers for
-/// 2.
+/// A dialer verifies which node it has reached. Here node 3 responds at the address of node 2.
 #[tokio::test]
 async fn a_node_that_answers_for_another_is_not_spoken_to() {
     let ca = authority();
@@ -268,7 +267,8 @@ async fn a_first_frame_of_four_gibibytes_is_refused() {
     .await;
 }
 
-/// X5, NW-04: behind a good hello. `(bytes on a control stream, refused as)`.
+/// X5, NW-04: after a valid hello. Each case is the bytes on a control stream and the expected
+/// counter.
 #[tokio::test]
 async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
     let cases: [(&[u8], Counter); 6] = [
@@ -295,7 +295,7 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
     }
 }
 
-/// X6, NW-05: one byte of a frame, then nothing; and what trickles in does not extend the time.
+/// X6, NW-05: one byte of a frame, then silence. A trickle of bytes does not reset the deadline.
 #[tokio::test]
 async fn a_frame_that_is_begun_and_not_ended_times_out() {
     let ca = authority();
@@ -314,7 +314,7 @@ async fn a_frame_that_is_begun_and_not_ended_times_out() {
     until("it is counted", || one.count(Counter::FrameTimeout) == 1).await;
 }
 
-/// A long frame on a slow link takes many times the deadline, and is whole in the end.
+/// A large frame on a slow link takes many times the deadline, and still arrives.
 #[tokio::test]
 async fn a_long_frame_may_take_longer_than_a_short_one() {
     let ca = authority();
@@ -343,7 +343,7 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
     assert_eq!(one.hear().await, (NodeId(2), sent));
 }
 
-/// X6: a connection that never says hello.
+/// X6: a connection that never sends a hello.
 #[tokio::test]
 async fn a_silent_newcomer_is_turned_out() {
     let ca = authority();
@@ -357,7 +357,7 @@ async fn a_silent_newcomer_is_turned_out() {
     refused(&ca, &mut one, Some(silent), Counter::HandshakeTimeout).await;
 }
 
-/// X7, NW-07: a client that keeps sessions and wants early data gets neither.
+/// X7, NW-07: a client that asks for session resumption and early data gets neither.
 #[tokio::test]
 async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     let ca = authority();
@@ -366,7 +366,7 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     let store = Arc::new(ClientSessionMemoryCache::new(32));
     let config = raw::config(&identity, PEER, Some(store));
     let first = raw::dial(one.address, 1, config.clone()).await.unwrap();
-    // The hello in return was sent after the handshake: a ticket would have come before it.
+    // The node's hello is sent after the handshake, so a ticket would have arrived before it.
     let _hello = first.settle(&raw::hello(2, 1)).await.unwrap();
     first.connection.close(0u32.into(), b"");
     let name = format!("n1.{CLUSTER}.consensus.invalid");
@@ -384,8 +384,8 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     );
 }
 
-/// X8: while many handshakes are under way a new connection proves its address first, and is let in
-/// then.
+/// X8: while many handshakes are in progress, a new connection is accepted after validating its
+/// address.
 #[tokio::test]
 async fn newcomers_prove_their_address_when_many_are_at_the_door() {
     let ca = authority();
@@ -397,7 +397,7 @@ async fn newcomers_prove_their_address_when_many_are_at_the_door() {
     assert!(two.count(Counter::Retried) >= 1);
 }
 
-/// NW-03: a later run of node 2 is known; frames of the earlier one are dropped.
+/// NW-03: once a later incarnation of node 2 is known, frames of the earlier one are dropped.
 #[tokio::test]
 async fn frames_of_an_earlier_run_are_dropped() {
     let ca = authority();
@@ -416,7 +416,7 @@ async fn frames_of_an_earlier_run_are_dropped() {
     let _ = old_stream.write_all(&raw::beat(3)).await;
     old.connection.closed().await;
 
-    // Nor does the earlier run get in again.
+    // The earlier incarnation cannot reconnect either.
     let late = dial().await.unwrap();
     let (_send, _recv) = late.begin(&raw::hello(2, 4).frame()).await.unwrap();
     late.connection.closed().await;
@@ -425,7 +425,7 @@ async fn frames_of_an_earlier_run_are_dropped() {
     assert!(one.inbox.try_recv().is_err(), "beat 3 was dropped");
 }
 
-/// Its machine was rolled back. After some starts its count of them would be as high as before.
+/// Its machine was rolled back. After a few more starts its boot number would no longer show that.
 #[tokio::test]
 async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
     let ca = authority();
@@ -450,7 +450,7 @@ async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
     assert_eq!(one.count(Counter::StaleBoot), 1);
 }
 
-/// A wiped node comes back under its old id.
+/// A wiped node returns under its old ID.
 #[tokio::test]
 async fn another_disk_under_a_known_id_is_refused() {
     let ca = authority();
@@ -470,7 +470,7 @@ async fn another_disk_under_a_known_id_is_refused() {
     assert_eq!(one.count(Counter::OtherDisk), 1);
 }
 
-/// NW-10: node 2 has dialled node 1 before node 1 dials node 2. One connection stays, by rule, and
+/// NW-10: node 2 dials node 1 before node 1 dials node 2. The tie-break keeps one connection, and
 /// nothing is delivered twice.
 #[tokio::test]
 async fn of_two_connections_the_one_of_the_lower_id_stays() {
@@ -488,7 +488,7 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
     higher.connection.closed().await;
     assert_eq!(one.endpoint.connected(), [NodeId(2)]);
 
-    // And once more, the other way round: it does not get past the one that stands.
+    // In the opposite order, the new connection does not replace the established one.
     let again = dial().await.unwrap();
     let _streams = again.begin(&raw::hello(2, 1).frame()).await.unwrap();
     again.connection.closed().await;
@@ -505,13 +505,13 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
     );
 }
 
-/// The node with the lower id cannot dial this one, behind a firewall for example.
+/// The node with the lower ID cannot dial this one, for example because of a firewall.
 #[tokio::test]
 async fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
     let ca = authority();
     let young = |id| {
         let mut settings = config(node_identity(&ca, id), id, 1);
-        // The next one has a quarter of it to stand before this one ends.
+        // The replacement has a quarter of this time to be established.
         settings.limits.connection_age = Duration::from_secs(2);
         start(settings)
     };

@@ -1,5 +1,5 @@
-//! Nodes that join a group later: one whose state takes long to arrive, one that was interrupted, one in place of a lost
-//! disk.
+//! Nodes that join a group: with a slow state transfer, after an interruption, and in place of a
+//! lost disk.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Everything, PATIENCE, made, until};
@@ -26,7 +26,7 @@ use std::{
 async fn found(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
     let mut settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
     settings.protocol.keep_bytes = 0;
-    // An election would end the transfer.
+    // An election would abort the transfer.
     settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
     settings.limits.snapshot_bytes_per_second = 768 << 10;
     // The state takes longer to arrive than a connection lasts.
@@ -63,7 +63,8 @@ async fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() 
     for number in 0..64 {
         session.call(vec![number; 64 << 10]).await.unwrap();
     }
-    // One that has fallen behind on a busy machine is sent the leader's snapshot, and keeps none of its own.
+    // A node that falls behind on a busy machine receives the leader's snapshot instead of taking
+    // its own.
     until("every founder has a snapshot", || {
         let mut snapshots = founders.iter().map(|node| node.snapshots());
         snapshots.all(|snapshots| snapshots.kept + snapshots.received > 0)
@@ -88,7 +89,7 @@ async fn stop(node: ReplicaNode<Raft>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_reached_after_all_its_founders_were_replaced() {
+async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     let dir = format!("replaced-{}", std::process::id());
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
     let _ = fs::remove_dir_all(&dir);
@@ -125,7 +126,7 @@ async fn a_cluster_is_reached_after_all_its_founders_were_replaced() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// Otherwise clients on other machines look for it at its old address when it leads.
+/// Otherwise clients on other machines would dial its old address when it leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_group_names_the_new_address_of_a_member_that_has_moved() {
     let dir = format!("moved-{}", std::process::id());
@@ -143,7 +144,8 @@ async fn the_group_names_the_new_address_of_a_member_that_has_moved() {
     stop(join(addresses[2]).await.unwrap()).await;
     assert_eq!(named(), Some(addresses[2]));
 
-    // Without the operator's key it runs at its new address all the same, and the next call makes up for it.
+    // Without the operator's key it still runs at its new address, and the next call updates the
+    // log.
     let (key, away) = (dir.join("operator.key"), dir.join("away"));
     fs::rename(&key, &away).unwrap();
     stop(join(addresses[3]).await.unwrap()).await;
@@ -174,7 +176,7 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     session.call("first").await.unwrap();
 
-    // The certificate was written, and its key was not.
+    // The certificate was written, but its key was not.
     let four = NodeId(4);
     let (certificate, key) = (dir.join("node-4.pem"), dir.join("node-4.key"));
     let issued = ClusterCa::load(&dir).unwrap().issue(Role::Node(four));
@@ -185,19 +187,19 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
     };
     stop(join(four, addresses[3], PATIENCE).await.unwrap()).await;
 
-    // The group had taken it in, and that was not noted.
+    // The group added the node, but the `.joined` file was not written.
     fs::remove_file(dir.join("node-4.joined")).unwrap();
     let running = join(four, addresses[3], PATIENCE).await.unwrap();
     assert!(running.group().unwrap().is_voter(four));
     stop(running).await;
 
-    // It goes on as any other node does.
+    // From now on it starts like any other node.
     let running = cluster.start::<Raft, _>(four, Everything::default()).await;
     let running = running.unwrap();
     assert_eq!(running.address(), addresses[3]);
     stop(running).await;
 
-    // Its disk is lost. Another one has forgotten what it had promised.
+    // Its disk is lost, and a new one does not have its promises.
     fs::remove_dir_all(cluster.data(four)).unwrap();
     for _ in 0..2 {
         let refused = join(four, addresses[3], Duration::from_secs(5)).await;
@@ -214,7 +216,7 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
         "{refused:?}"
     );
 
-    // A new number takes the place of a lost disk, a founder's too.
+    // A node with a new ID replaces one whose disk is lost, even an initial member.
     let operator = cluster.operator().unwrap();
     made(|left| operator.remove(four, left)).await;
     let two = founders.remove(1);
@@ -230,9 +232,9 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// The blank disk would be started as the founder's own, and serve an empty state.
+/// The blank disk would start as the initial member's, and serve an empty state.
 #[tokio::test]
-async fn a_founder_whose_disk_is_lost_is_refused_and_gets_no_other() {
+async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() {
     let dir = format!("lost-founder-{}", std::process::id());
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
     let _ = fs::remove_dir_all(&dir);
@@ -250,7 +252,7 @@ async fn a_founder_whose_disk_is_lost_is_refused_and_gets_no_other() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// Its certificate is missing too, and to make one would not help.
+/// Its certificate is missing too, but issuing one would not help.
 #[tokio::test]
 async fn a_node_that_is_started_before_it_has_joined_is_told_to_join() {
     let dir = format!("not-joined-{}", std::process::id());
@@ -266,7 +268,7 @@ async fn a_node_that_is_started_before_it_has_joined_is_told_to_join() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// The group would keep an address that every node ignores.
+/// Otherwise the group would record an address that every node ignores.
 #[tokio::test]
 async fn a_node_joins_only_where_others_reach_it() {
     let dir = format!("unreachable-{}", std::process::id());
@@ -288,7 +290,7 @@ async fn a_node_joins_only_where_others_reach_it() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// One start before the disk was mounted made the node a new one, which only an operator can let in.
+/// A start without the disk must not turn the node into a new one, which only an operator can add.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
     let dir = format!("unmounted-{}", std::process::id());
@@ -313,7 +315,7 @@ async fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
 
     fs::create_dir(&disk).unwrap();
     fs::rename(dir.join("away"), disk.join("data-2")).unwrap();
-    // They are needed for the first start alone.
+    // These files are needed only for the first start.
     for file in ["operator.pem", "operator.key"] {
         fs::remove_file(dir.join(file)).unwrap();
     }

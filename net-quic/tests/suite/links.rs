@@ -1,4 +1,4 @@
-//! Peers over bad links, slow readers, and versions apart.
+//! Peers with faulty links, slow readers and different versions.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{GROUP, Message, Node, authority, config, introduce, node, start, until};
@@ -25,8 +25,8 @@ fn linked(ca: &ClusterCa, id: u16, link: &LinkControl) -> Node {
     start(over(ca, id, link))
 }
 
-/// N1 to N4: what the network does never reaches the protocol as loss, doubling or disorder within
-/// a class.
+/// N1 to N4: packet faults never reach the protocol as lost, duplicated or reordered messages
+/// within a class.
 #[tokio::test]
 async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
     let ca = authority();
@@ -66,11 +66,11 @@ async fn a_delay_is_at_least_what_was_asked_for() {
     }
 }
 
-/// N6, N7: both ends of a cut link notice it, and the link comes back by itself.
+/// N6, N7: both ends detect a cut link, and reconnect when it heals.
 #[tokio::test]
 async fn a_cut_is_noticed_and_a_healed_link_is_used_again() {
     let ca = authority();
-    // At the same time, because each waits until a silent connection counts as lost.
+    // Run them concurrently, because each waits for the idle timeout.
     tokio::join!(
         cut_and_healed(&ca, "cut 2"),
         cut_and_healed(&ca, "cut 2 in"),
@@ -100,7 +100,7 @@ async fn cut_and_healed(ca: &ClusterCa, command: &str) {
     assert_eq!(one.hear().await.1, Message::Beat { number: 2 }, "{command}");
 }
 
-/// Takes beats, and the first entry for ever.
+/// Accepts heartbeats, but blocks forever on the first entry.
 #[derive(Clone)]
 struct Stuck(Arc<AtomicU64>);
 
@@ -114,8 +114,8 @@ impl Inbound<Message> for Stuck {
     fn unreachable(&self, _: NodeId) {}
 }
 
-/// N10, NW-06: what waits for a peer that does not read is bounded, the oldest goes first, and
-/// heartbeats still pass.
+/// N10, NW-06: the queue for a peer that does not read is bounded and drops its oldest messages.
+/// Heartbeats still arrive.
 #[tokio::test]
 async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
     let ca = authority();
@@ -154,7 +154,8 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
     until("the beats have passed", || beats.load(SeqCst) == 10).await;
 }
 
-/// A follower can use nothing that comes after a dropped message: the leader would send all of that again, and drop again.
+/// A follower cannot use anything after a dropped message, so the leader would resend and drop it
+/// again.
 #[tokio::test]
 async fn nothing_is_dropped_of_what_a_log_sends_to_a_follower_at_once() {
     let of_raft = raft::Config::new(NodeId(1), Membership::default());
@@ -169,7 +170,7 @@ async fn nothing_is_dropped_of_what_a_log_sends_to_a_follower_at_once() {
         one.connected_to(2).await;
         two.connected_to(1).await;
         let payload = Bytes::from(vec![1; longest]);
-        // A message leaves as long as the window is not full, so the last one may exceed it.
+        // A message is sent while the window is not full, so the last one may exceed it.
         for number in 0..=(window / longest) as u64 {
             let payload = payload.clone();
             one.peers
@@ -182,7 +183,8 @@ async fn nothing_is_dropped_of_what_a_log_sends_to_a_follower_at_once() {
     }
 }
 
-/// Reads no further on a connection until the next one stands. Counts the long entries that arrive all the same.
+/// Stops reading a connection until its replacement is established. Counts the large entries that
+/// still arrive.
 #[derive(Clone)]
 struct Behind {
     sender: Arc<Stats>,
@@ -204,7 +206,7 @@ impl Inbound<Message> for Behind {
     fn unreachable(&self, _: NodeId) {}
 }
 
-/// Cut short, the last message of a busy connection was logged as malformed.
+/// If truncated, the last message of a busy connection would be logged as malformed.
 #[tokio::test]
 async fn a_message_that_is_on_its_way_when_its_connection_is_replaced_arrives_whole() {
     let ca = authority();
@@ -233,7 +235,7 @@ async fn a_message_that_is_on_its_way_when_its_connection_is_replaced_arrives_wh
         let now = one.count(Counter::PeersConnected);
         if now > connections {
             connections = now;
-            // The first holds the reader up, and the second is longer than what the stream takes meanwhile.
+            // The first message blocks the reader, and the second exceeds the stream's window.
             for payload in [Bytes::new(), vec![1; 256 << 10].into()] {
                 let number = connections;
                 one.say(2, Message::Entry { number, payload });
@@ -245,7 +247,7 @@ async fn a_message_that_is_on_its_way_when_its_connection_is_replaced_arrives_wh
     assert_eq!(two.stats().count(Counter::Undecodable), 0);
 }
 
-/// P9: a kind that the peer's version does not know is not sent.
+/// P9: a message that the peer's wire version does not support is not sent.
 #[tokio::test]
 async fn a_newer_node_sends_an_older_one_only_what_it_knows() {
     let ca = authority();

@@ -1,4 +1,5 @@
-//! The tests of the transport: one program, because what they share takes longest to compile.
+//! The transport's integration tests. They are one program, because their shared code dominates the
+//! compile time.
 
 mod addresses;
 mod applications;

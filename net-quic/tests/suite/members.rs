@@ -1,4 +1,4 @@
-//! What a running node tells of its group's members.
+//! The membership that a running node reports.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Everything, PATIENCE};

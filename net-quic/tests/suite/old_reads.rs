@@ -1,4 +1,4 @@
-//! Reads of the state in the process of a node.
+//! Local reads of a node's state.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Everything, PATIENCE, until};

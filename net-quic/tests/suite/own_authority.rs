@@ -1,4 +1,5 @@
-//! Certificates of another authority than that of `ClusterDir`, such as Vault or cert-manager, as docs/operating/external-ca.md describes them.
+//! Certificates from an external CA such as Vault or cert-manager, as described in
+//! docs/operating/external-ca.md.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Everything, PATIENCE};
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 
 const MANUAL: &str = include_str!("../../../docs/operating/external-ca.md");
 
-/// An intermediate authority: where the root's key is kept offline, one signs the certificates.
+/// An intermediate CA, which signs certificates when the root's key is kept offline.
 struct Authority {
     root: String,
     intermediate: String,
@@ -37,7 +38,8 @@ impl Authority {
         }
     }
 
-    /// Replaces the certificate and the key of a role in `dir`. The key's file stays readable for its owner alone.
+    /// Replaces the certificate and key of a role in `dir`. The key stays readable only by its
+    /// owner.
     fn issue(&self, dir: &Path, file: &str, uri: String, dns: Option<String>) {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
@@ -56,7 +58,7 @@ impl Authority {
     }
 }
 
-/// The names of a node, for the number of a cluster.
+/// The URI and DNS name of a node in `cluster`.
 fn names(node: NodeId, cluster: &str) -> (String, String) {
     (
         format!("consensus://{cluster}/node/{node}"),

@@ -1,4 +1,4 @@
-//! A node dies without closing its connections, and comes back on its port.
+//! A node crashes without closing its connections, and restarts on the same port.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Message, PATIENCE, authority, config, introduce, node, start};
@@ -6,8 +6,8 @@ use consensus_core::{NodeId, runtime::Transport};
 use net_quic::Role;
 use std::time::Duration;
 
-/// The idle timeout is longer than any test, so only the reset that the new run sends, under the
-/// node's own key, can show its peer that the old connection is gone.
+/// The idle timeout is longer than the test, so only the restarted node's stateless reset can tell
+/// its peer that the old connection is gone.
 #[test]
 fn a_peer_learns_of_a_restart_at_once() {
     let ca = authority();
@@ -32,7 +32,7 @@ fn a_peer_learns_of_a_restart_at_once() {
     observer.block_on(one.connected_to(2));
     let address = two.address;
 
-    // Its tasks are gone before it could close its connections.
+    // Drop its tasks before it can close its connections.
     life.shutdown_timeout(PATIENCE);
     drop(two);
 
@@ -41,7 +41,7 @@ fn a_peer_learns_of_a_restart_at_once() {
     next.limits.idle_timeout = Duration::from_secs(3600);
     let mut two = second_life.block_on(async { start(next) });
     observer.block_on(async {
-        // What a protocol does all the time: the next beat meets the new run.
+        // A protocol sends heartbeats all the time, and the next one reaches the restarted node.
         let noticed = tokio::time::timeout(PATIENCE, async {
             while one.lost.try_recv().is_err() {
                 one.peers.send(NodeId(2), Message::Beat { number: 1 });
@@ -59,7 +59,7 @@ fn a_peer_learns_of_a_restart_at_once() {
     });
 }
 
-/// What a protocol sends between the two reports is dropped: it may have to send it again.
+/// Messages sent between the two reports are dropped, so the protocol may have to resend them.
 #[tokio::test]
 async fn a_restart_is_reported_after_the_loss_too() {
     let ca = authority();

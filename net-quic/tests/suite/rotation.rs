@@ -1,4 +1,4 @@
-//! Certificates that end or are replaced while their connections are in use.
+//! Certificates that expire or are replaced while their connections are in use.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -15,7 +15,7 @@ use net_quic::{Client, Counter, Limits, NetError, Role};
 use std::time::{Duration, Instant, SystemTime};
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// How long the first certificates last: long enough for a busy machine to connect with them.
+/// The lifetime of the first certificates, long enough to connect on a busy machine.
 const SHORT: Duration = Duration::from_secs(6);
 
 /// NW-09.
@@ -35,7 +35,7 @@ async fn a_connection_ends_with_its_certificate() {
     assert!(SystemTime::now() >= soon - Duration::from_secs(1));
 }
 
-/// As after `certs --renew`. The connection used to end with the certificates that had been shown on it.
+/// As after `certs --renew`. The peers must not be disconnected when the old certificates expire.
 #[tokio::test]
 async fn a_connection_is_replaced_before_its_certificates_end_and_stands_on_the_renewed_ones() {
     let ca = authority();
@@ -98,13 +98,13 @@ async fn a_client_goes_on_with_another_certificate_when_its_first_one_ends() {
     );
 }
 
-/// NW-08, X9: from one authority to another while messages flow.
+/// NW-08, X9: rotating the CA while messages flow.
 #[tokio::test]
 async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certificates() {
     let (old, new) = (authority(), authority());
     let both = vec![old.certificate().clone(), new.certificate().clone()];
     let mut settings = config(node_identity(&old, 1), 1, 1);
-    // Only this node dials, and it ends a connection at twice the age at which it replaces it.
+    // Only this node dials, and it closes a connection at twice the age at which it replaces it.
     settings.limits.connection_age = Duration::from_millis(600);
     let mut one = start(settings);
     let mut two = start(config(node_identity(&old, 2), 2, 1));
@@ -126,7 +126,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
             number += 1;
             two.say(1, Message::Beat { number });
             assert_eq!(one.hear().await.1, Message::Beat { number });
-            // Leaves the processor to other tests.
+            // Leave CPU time to other tests.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -143,7 +143,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
     .await;
 }
 
-/// TLS looks into the first one alone.
+/// TLS consults only the first list.
 #[tokio::test]
 async fn a_client_refuses_a_node_that_any_of_its_lists_names() {
     let ca = authority();
@@ -165,7 +165,7 @@ async fn a_client_refuses_a_node_that_any_of_its_lists_names() {
     }
 }
 
-/// TLS applies a list to certificates of the authority that signed it, and to no others.
+/// TLS applies a list only to certificates of the CA that signed it.
 #[tokio::test]
 async fn what_the_new_authority_has_revoked_of_the_old_one_is_refused_before_it_is_served() {
     let (old, new) = (authority(), authority());

@@ -1,4 +1,4 @@
-//! Which sessions expire is the same at every node, whatever `sessions_max` each is given later.
+//! The same sessions expire on every node, whatever `sessions_max` each is given later.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{PATIENCE, until};
@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// The commands that were carried out.
+/// The commands that were applied.
 #[derive(Clone, Default)]
 struct Done(Arc<Mutex<Vec<Bytes>>>);
 
@@ -46,7 +46,7 @@ impl StateMachine for Done {
     }
 }
 
-/// They read the whole log, for there is no snapshot yet.
+/// They replay the whole log, because there is no snapshot yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     let dir = format!("session-limit-{}", std::process::id());
@@ -57,7 +57,7 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     let (one, two) = (NodeId(1), NodeId(2));
     let joined = Done::default();
     let join = |timeout| cluster.join::<Raft, _>(two, addresses[1], joined.clone(), timeout);
-    // No node can tell it the limit, and the next attempt asks again.
+    // No node can report the limit, so the next attempt has to ask again.
     join(Duration::from_millis(100)).await.unwrap_err();
 
     let (founded, limits) = (
@@ -79,7 +79,7 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     let expired = sessions[0].call("late").await;
     assert!(expired.is_err(), "{expired:?}");
 
-    // Programs that are changed to another limit.
+    // The programs now configure another limit.
     let newcomer = join(PATIENCE).await.unwrap();
     let last = founder.progress().applied;
     until("the new node has it all", || {
@@ -103,7 +103,7 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     assert_eq!(recovered.all(), ["first"]);
     node.shutdown().await.unwrap();
 
-    // A survivor with a damaged one is still read: another may know it.
+    // A survivor with a corrupt file is still readable, because another may know the limit.
     fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
     let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
     let refused = recovery::recover::<Raft>(&damaged, &dir.join("newer"), &free_addresses(1));
@@ -117,9 +117,10 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// Its program was changed meanwhile. The other founders are a majority, and have begun without it.
+/// Its configuration has changed meanwhile. The other initial members are a majority, and have
+/// started without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_starts_late_takes_the_limit_of_the_others() {
+async fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
     let dir = format!("late-founder-{}", std::process::id());
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
     let _ = fs::remove_dir_all(&dir);
@@ -150,7 +151,8 @@ async fn a_founder_that_starts_late_takes_the_limit_of_the_others() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// Each asks the others for the limit before it takes part. Answers took longer than it waited for one.
+/// Each node asks the others for the limit before it takes part, so that query's timeout must allow
+/// for the round trip.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
     let dir = format!("far-founders-{}", std::process::id());

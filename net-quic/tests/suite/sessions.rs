@@ -1,4 +1,5 @@
-//! Sessions: which call a repeat asks for, how long one may take, and what is said of its outcome.
+//! Sessions: which call `repeat` retries, how long a call may take, and how its outcome is
+//! reported.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Echo, Node, PATIENCE, authority, client, node};
@@ -23,14 +24,15 @@ fn serving(gateway: impl Gateway) -> (Node, Client) {
     (one, client)
 }
 
-/// What [`Echo`] answers.
+/// The response of [`Echo`].
 fn echo(sequence: u64, body: &str) -> Bytes {
     [&sequence.to_le_bytes()[..], body.as_bytes()]
         .concat()
         .into()
 }
 
-/// As in a `select!` that looks first whether the time is up. The repeat asked for the call before, and returned its result.
+/// As in a `select!` that polls its timeout first. `repeat` must not return the previous call's
+/// result.
 #[tokio::test]
 async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
     let (_one, client) = serving(Echo);
@@ -51,7 +53,7 @@ async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
     assert_eq!(session.repeat("three").await.unwrap(), echo(3, "three"));
 }
 
-/// A long command on a slow link arrives later than one attempt ends, and each attempt sends it once more.
+/// On a slow link, a large command takes longer than one attempt, and each attempt resends it.
 #[tokio::test]
 async fn a_call_that_takes_longer_than_an_attempt_is_answered() {
     const ATTEMPT: Duration = Duration::from_millis(50);
@@ -83,14 +85,14 @@ async fn one_call_of_a_pool_has_a_deadline_of_its_own() {
     }
     let (_one, client) = serving(Silent);
     let sessions = client.session_pool(Duration::MAX);
-    // The call is for the session that is open already: to connect takes time as well.
+    // Open the session first, because connecting takes time too.
     drop(sessions.session().await.unwrap());
     let call = sessions.call_within("one", Duration::from_millis(500));
     assert!(matches!(call.await, Err(SessionError::Unknown)));
 }
 
-/// A leader takes a long command and dies. The next one has a lower limit for new ones, and still commits it. To repeat it
-/// until that is known would never end.
+/// A leader accepts a large command and crashes. The next leader has a lower limit for new
+/// commands, but still commits this one. Retrying until the outcome is known would never end.
 #[tokio::test]
 async fn a_refusal_after_an_attempt_of_unknown_outcome_does_not_deny_that() {
     #[derive(Default)]
@@ -139,6 +141,6 @@ async fn all_steps_of_a_pooled_call_have_one_deadline() {
     tokio::select! {
         biased;
         called = sessions.call("a command") => assert!(called.is_err()),
-        () = sleep(2 * TIMEOUT) => panic!("it goes on for another time-out"),
+        () = sleep(2 * TIMEOUT) => panic!("the call exceeded its deadline"),
     }
 }

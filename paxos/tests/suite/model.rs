@@ -125,8 +125,8 @@ fn two_proposers_agree_although_a_log_is_written_anew_before_a_crash() {
     );
 }
 
-/// One node alone, whose log is written anew one register at a time: between two steps of a pass, registers change
-/// that it has looked at already.
+/// A single node whose log is rewritten one register at a time. Between two steps of a pass,
+/// registers that it has already visited change.
 #[test]
 fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
     let request = |token, key: &'static str, value| {

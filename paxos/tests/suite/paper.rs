@@ -348,7 +348,7 @@ fn duel(backoff: Backoff, most: usize) -> Option<usize> {
     None
 }
 
-/// PX-10: proposers can overtake each other for ever [Lamport01 §2.4]; when one of them backs off,
+/// PX-10: proposers can overtake each other forever [Lamport01 §2.4]; when one of them backs off,
 /// the other decides.
 #[test]
 fn px_10_duelling_proposers_need_a_back_off() {

@@ -8,7 +8,7 @@ use consensus_core::{
 use paxos::{Config, Message, Options, Paxos, Record};
 use std::collections::VecDeque;
 
-/// A disk that writes at once.
+/// A disk whose writes are durable immediately.
 #[derive(Default)]
 struct Log {
     records: VecDeque<(Lsn, usize)>,

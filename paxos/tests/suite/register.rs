@@ -1,4 +1,4 @@
-//! Versions of one key, linearizable reads, and the log that is written anew.
+//! Versions of one key, linearizable reads, and rewriting the log.
 
 use crate::cluster::*;
 use bytes::Bytes;
@@ -141,7 +141,7 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     assert!((version, value) == (1, b"x") || (version, value) == (2, b"y"));
 }
 
-/// An acceptor that takes part in version 2 answers superseded for version 1, for ever.
+/// An acceptor that takes part in version 2 answers superseded for version 1, forever.
 #[test]
 fn an_older_version_is_superseded() {
     let mut c = cluster(3);
@@ -165,7 +165,7 @@ fn an_older_version_is_superseded() {
     assert!(matches!(c.told(1, token), Some(Event::Superseded { .. })));
 }
 
-/// A proposer of a version whose outcome is known gets it at once.
+/// A proposer of a version whose outcome is known gets that outcome immediately.
 #[test]
 fn a_late_proposer_is_told_what_was_chosen() {
     let mut c = cluster(3);
@@ -180,8 +180,8 @@ fn a_late_proposer_is_told_what_was_chosen() {
     assert!(c.sent - sent <= 4, "no second ballot");
 }
 
-/// What old records hold is written anew, a bounded number a call, and the rest may go; a node that
-/// recovers from what is left is the same.
+/// The state in old records is rewritten, a bounded number per call, and the old records are
+/// released. A node that recovers from the remainder has the same state.
 #[test]
 fn a_reclaimed_log_recovers_to_the_same_state() {
     let options = paxos::Options {
@@ -228,8 +228,8 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
     assert_eq!(count(&c.node(1).protocol), count(&full));
 }
 
-/// The log grows while a pass goes on, and asks for more each time. Registers looked at before it did have not been
-/// written anew up to there.
+/// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
+/// not been rewritten up to the new limit.
 #[test]
 fn a_pass_that_is_asked_for_more_midway_releases_only_what_it_has_looked_for() {
     let options = paxos::Options {
@@ -271,8 +271,8 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_what_it_has_looked_for() {
     assert!(c.node(1).released > written[2], "and in the end it is done");
 }
 
-/// A register is written anew as its acceptance and the higher promise behind it. A crash between the two keeps the
-/// acceptance alone, and the promise still rests on the old record.
+/// A register is rewritten as its acceptance followed by the higher promise. A crash between the
+/// two keeps only the acceptance, so the promise still depends on the old record.
 #[test]
 fn half_a_register_that_was_written_anew_does_not_stand_for_the_whole() {
     let mut c = cluster(3);

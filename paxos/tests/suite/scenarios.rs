@@ -15,8 +15,8 @@ fn a_scenario_is_drawn_with_its_title() {
     let svg = transcript.svg();
     let title = transcript.title.split(':').next().expect("it has one");
     assert!(svg.starts_with("<svg") && svg.contains(title));
-    if let Some(folder) = std::env::var_os("SCENARIO_SVG") {
-        let file = std::path::Path::new(&folder).join("px10_duelling_proposers.svg");
+    if let Some(directory) = std::env::var_os("SCENARIO_SVG") {
+        let file = std::path::Path::new(&directory).join("px10_duelling_proposers.svg");
         std::fs::write(file, svg).expect("writable");
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that the application no longer waits for.
+//! Cancelled requests.
 
 use crate::bare::Group;
 use consensus_core::{
@@ -10,7 +10,7 @@ use raft::Timer;
 
 const TOKEN: Token = Token(7);
 
-/// What node 1 reports of the token.
+/// The events of node 1 for the token.
 fn told(group: &mut Group) -> Vec<Event> {
     let told = std::mem::take(&mut group.node(1).out.told).into_iter();
     let of_token = told.filter(|event| match event {
@@ -21,7 +21,7 @@ fn told(group: &mut Group) -> Vec<Event> {
     of_token.collect()
 }
 
-/// The token may name another request by then, which would be taken for not done.
+/// The token may have been reused by then, and that request would appear to have failed.
 #[test]
 fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported() {
     let rejected = Event::Rejected {

@@ -12,8 +12,8 @@ fn counted(sent: &[&'static str]) -> BTreeMap<&'static str, usize> {
 
 const LINE: &str = "deliver all";
 
-/// An idle pipeline: append, acknowledgement and the commit announced at once, to each follower; one
-/// forced write at each.
+/// An idle pipeline: per follower, an append, an acknowledgement and an immediate commit message.
+/// One forced write per node.
 #[test]
 fn a_lone_command_costs_three_messages_a_follower() {
     for n in [3, 5, 7] {
@@ -32,10 +32,10 @@ fn a_lone_command_costs_three_messages_a_follower() {
     }
 }
 
-/// Under load the commit rides along: two messages a command and follower.
+/// Under load the commit index is piggybacked: two messages per command and follower.
 #[test]
 fn a_loaded_pipeline_costs_two_messages_a_follower() {
-    // What has not arrived anywhere cannot be acknowledged: ten are under way before the first answer.
+    // Ten commands are in flight before the first response.
     let proposals: String = (0..10).map(|i| format!("propose a X{i}\n")).collect();
     let story = format!("nodes 3\nelect a\ndeliver all\n{proposals}{LINE}\nexpect told X9 at b");
     let transcript = play(&story);

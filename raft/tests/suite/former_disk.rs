@@ -30,7 +30,7 @@ fn leader() -> Node {
     node
 }
 
-/// The first entries of the appends that leave for `peer`.
+/// The first index of each append sent to `peer`.
 fn appends(node: &mut Node, peer: u16) -> Vec<Index> {
     let sent = node.take_sent().into_iter();
     let appends = sent.filter_map(|(to, message)| match message {
@@ -51,7 +51,7 @@ fn refuses(node: &mut Node, peer: u16, asked: u64) {
     node.receive(peer, refusal);
 }
 
-/// The old disk's last answer comes late: it had the first five entries.
+/// The old disk's last response, which acknowledges the first five entries, arrives late.
 fn acknowledged(peer: u16) -> Node {
     let mut node = leader();
     let matched = Index(5);

@@ -1,4 +1,4 @@
-//! Several groups on the same simulated machines: that they keep every promise, and that they really fail together.
+//! Several groups on the same simulated machines stay safe, and really do fail together.
 
 use consensus_core::{
     GroupId, Lsn, NodeId, Time,
@@ -29,9 +29,10 @@ struct Machine {
     replicas: BTreeMap<GroupId, Replica>,
     /// Records that no replica has seen durable, in the order in which they were written.
     written: Vec<(GroupId, Lsn)>,
-    /// When it was last looked at.
+    /// When the machine was last observed.
     at: Time,
-    /// It has crashed then. A start is not seen before the replica's first batch, which a pause may delay.
+    /// It had crashed by then. A start is not visible before the replica's first batch, which a
+    /// pause may delay.
     has_crashed: bool,
 }
 
@@ -40,7 +41,7 @@ struct Counts {
     crashes: u64,
     /// Crashes in which more than one group lost records.
     common_losses: u64,
-    /// Moments at which one replica of a machine rested, and another did not.
+    /// Moments at which one replica of a machine was quiesced and another was not.
     some_rest: u64,
 }
 
@@ -65,7 +66,7 @@ impl Machine {
         replica.last = last;
     }
 
-    /// Once everything that happens at one instant has happened.
+    /// Called after all events of one instant.
     fn check(&mut self, counts: &mut Counts) {
         let replicas = || self.replicas.values();
         let crashes: BTreeSet<u64> = replicas().map(|replica| replica.crashes).collect();

@@ -1,4 +1,4 @@
-//! State machines of applications in the simulator: right ones pass, and bugs planted in others are found.
+//! Application state machines in the simulator: correct ones pass, and planted bugs are found.
 #![allow(clippy::unwrap_used)]
 
 mod on_disk;
@@ -32,9 +32,10 @@ struct Store {
 enum Bug {
     /// The last word is missing from every snapshot.
     SnapshotDropsAnEntry,
-    /// A counter that results show is missing from every snapshot, and so from what states are compared by.
+    /// A counter that results reveal is missing from every snapshot, and so from the state
+    /// comparison.
     SnapshotDropsACounter,
-    /// What is thrown out depends on the order of a hash table.
+    /// Eviction depends on the iteration order of a hash table.
     HashOrder,
     /// The state is the same everywhere, but the order of a snapshot is that of a hash table.
     HashOrderInSnapshots,
@@ -179,7 +180,7 @@ fn a_snapshot_that_drops_an_entry_is_found_within_five_seeds() {
 fn what_every_snapshot_lacks_is_found_within_five_seeds() {
     let (_, text) = found(Bug::SnapshotDropsACounter, 5);
     assert!(text.contains("the result of entry "), "{text}");
-    // It would send people to `apply` otherwise.
+    // Otherwise the message would point users to `apply`.
     assert!(text.contains("snapshot"), "{text}");
 }
 
@@ -190,7 +191,7 @@ fn a_command_that_depends_on_hash_order_is_found_within_five_seeds() {
     assert!(text.contains("entry ") && text.contains(" node "), "{text}");
 }
 
-/// It is no bug where nothing depends on the order, so the message says what to do.
+/// This is harmless if nothing depends on the order, so the message names the remedy.
 #[test]
 fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_text() {
     let (_, text) = found(Bug::HashOrderInSnapshots, 5);
@@ -205,7 +206,8 @@ fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_te
     assert!(sum.checks["replicas have the same state"] > 100);
 }
 
-/// A real node refuses such a query and goes on. It is known by the tokio runtime around it, which a test may have too.
+/// A real node rejects such a query and continues. It is recognized by its tokio runtime, which a
+/// test may have too.
 #[test]
 fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
     let runtime = tokio::runtime::Builder::new_current_thread();
@@ -269,7 +271,7 @@ fn a_snapshot_that_changes_while_it_is_read_is_found_within_ten_seeds() {
     assert!(violation.property.contains("state"), "{violation}");
 }
 
-/// Says itself which node leads, without a place in the log.
+/// Reports the leader itself, without using the log.
 #[derive(Default)]
 struct Directory(Store);
 
@@ -340,7 +342,7 @@ fn a_failure_that_does_not_repeat_is_not_called_minimal() {
     }
 }
 
-/// Takes every command for a query.
+/// Treats every command as a query.
 #[derive(Default)]
 struct ReadsOnly(Store);
 
@@ -374,7 +376,7 @@ fn a_state_machine_to_which_nothing_is_applied_does_not_pass() {
     run_machine::<Raft, ReadsOnly>(0..3, command);
 }
 
-/// The group makes no progress either, but that is not why.
+/// The group also makes no progress, but the violation names the real cause.
 #[test]
 fn commands_that_are_always_refused_are_named() {
     let settings = Settings {

@@ -1,4 +1,4 @@
-//! The tests of Raft: one program, because what they share takes longest to compile.
+//! The tests of Raft, in one binary because their shared code dominates compile time.
 
 mod bare;
 mod cancelled;

@@ -1,4 +1,4 @@
-//! What a node makes of a manifest that its application or a peer got wrong.
+//! A node's handling of an incorrect manifest from its application or a peer.
 
 use crate::bare::{Node, config};
 use consensus_core::{

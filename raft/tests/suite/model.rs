@@ -57,7 +57,7 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
         .explore()
 }
 
-/// At most this many messages are under way, so that the space ends. Two timers make a candidacy.
+/// Bounds the messages in flight, so that the state space is finite. A candidacy takes two timers.
 const NARROW: Bounds = Bounds {
     crashes: 0,
     alarms: 4,
@@ -90,7 +90,8 @@ fn one_leader_and_a_crash() {
     assert!(found.states > 1_000, "{found}");
 }
 
-/// Nodes 2 and 3 have blank disks, while the membership that all three know means the lost ones.
+/// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
+/// ones.
 fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {

@@ -1,4 +1,4 @@
-//! One test a claim of the thesis, \[Ongaro14\]. The longer stories are in `scenarios.rs`.
+//! One test per claim of the thesis, \[Ongaro14\]. Longer scenarios are in `scenarios.rs`.
 
 use crate::story::{play, timeout};
 
@@ -37,7 +37,8 @@ fn a_candidate_that_hears_its_terms_leader_follows() {
     ).replace("deliver a->b Append", "deliver a->b RequestVote\ndeliver a->b Append"));
 }
 
-/// §3.5, log matching: a follower takes an entry only behind the same entry as the leader's.
+/// §3.5, log matching: a follower accepts an entry only if the preceding entry matches the
+/// leader's.
 #[test]
 fn a_gap_is_refused_and_filled() {
     play(
@@ -59,7 +60,7 @@ fn an_older_last_term_loses_to_a_shorter_log() {
     ));
 }
 
-/// §3.6.2: entries of older terms are committed with the first of the own term.
+/// §3.6.2: entries of older terms are committed with the first entry of the leader's term.
 #[test]
 fn an_older_entry_is_committed_through_a_newer_one() {
     play(&format!(
@@ -78,7 +79,8 @@ fn a_restart_forgets_nothing() {
     );
 }
 
-/// §3.9: timeouts are random, so splits do not repeat for ever: groups of any size elect a leader by themselves.
+/// §3.9: timeouts are randomized, so split votes do not repeat forever, and groups of any size
+/// elect a leader.
 #[test]
 fn randomised_timeouts_elect_somebody() {
     for n in [2, 3, 4, 5, 7] {
@@ -106,7 +108,8 @@ fn a_leader_without_a_majority_steps_down() {
     );
 }
 
-/// §4.3: while a change of several voters is under way, both groups decide; then the new one alone.
+/// §4.3: during a change of several voters both configurations decide, and afterwards only the new
+/// one.
 #[test]
 fn a_joint_configuration_needs_both_majorities() {
     play(
@@ -116,8 +119,8 @@ fn a_joint_configuration_needs_both_majorities() {
     );
 }
 
-/// §6.4, step 1: no read before the term has committed something of its own.
-/// Steps 2 to 4: the commit index at the time, a round of heartbeats, and no write.
+/// §6.4: a read waits until an entry of the current term is committed (step 1). It then takes the
+/// commit index and a heartbeat round, and writes nothing (steps 2 to 4).
 #[test]
 fn a_read_takes_a_round_of_heartbeats() {
     play(
@@ -126,7 +129,8 @@ fn a_read_takes_a_round_of_heartbeats() {
     );
 }
 
-/// §6.4.1: a lease answers at once, and for no longer than its share of the shortest election timeout.
+/// §6.4.1: a lease serves reads immediately, for no longer than its share of the minimum election
+/// timeout.
 #[test]
 fn a_lease_ends_with_its_share_of_the_timeout() {
     let quiet = "tick Quiet at b\ntick Quiet at c\n";

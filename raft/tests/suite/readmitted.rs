@@ -1,4 +1,4 @@
-//! A node with a new disk, which replays memberships that mean its earlier disk.
+//! A node with a new disk, which replays memberships that refer to its earlier disk.
 
 use crate::bare::{Group, Node, config};
 use consensus_core::{
@@ -172,8 +172,8 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
     assert!(takes(OwnDisk::initial(DISK), EntryKind::Command));
 }
 
-/// The candidate needs this node's vote. This node's campaigns go to members that are gone, and
-/// with a shorter timeout its term stayed above the candidate's for ever.
+/// The candidate needs this node's vote. Regression: this node's campaigns went to members that are
+/// gone, and with a shorter timeout its term stayed above the candidate's forever.
 #[test]
 fn a_node_that_has_missed_a_change_stops_raising_its_term() {
     let raises = |candidate, last, hears_leader| {

@@ -1,4 +1,4 @@
-//! Reads that meet a heartbeat.
+//! Reads in the same batch as a heartbeat.
 
 use crate::bare::{Node, config};
 use consensus_core::{
@@ -7,7 +7,7 @@ use consensus_core::{
 };
 use raft::Timer;
 
-/// The heartbeat's round takes the waiting read along, and no one else is there to confirm that round.
+/// The read joins the heartbeat's round, which no other node exists to confirm.
 #[test]
 fn a_sole_voter_answers_a_read_that_comes_with_its_heartbeat() {
     let mut node = Node::with(config(1, 1), []);

@@ -1,5 +1,4 @@
-//! Groups that rest: what an idle one costs, and that it keeps every promise under faults and in every order of
-//! events.
+//! Quiescence: the cost of an idle group, and its safety under faults and in every order of events.
 
 use consensus_core::{
     Members, NodeId, Protocol,
@@ -17,7 +16,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What three nodes without requests do in ten minutes.
+/// The activity of three idle nodes over ten minutes.
 fn idle(prepare: Option<fn(&mut Raft)>) -> Idle {
     let laboratory = Laboratory::<Options> {
         settle: MINUTE,
@@ -43,8 +42,8 @@ fn an_idle_group_costs_next_to_nothing() {
     );
 }
 
-/// Every fault that the simulator knows, and hosts that report what they miss: safety, then progress of the healed
-/// core, then a linearizable history.
+/// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
+/// healed core, and linearizability.
 #[test]
 fn groups_that_rest_keep_every_promise_under_faults() {
     let (rests, wakes) = (Rc::new(Cell::new(0_u64)), Rc::new(Cell::new(0_u64)));
@@ -71,7 +70,7 @@ fn groups_that_rest_keep_every_promise_under_faults() {
             }
         };
         let settings = Settings::default();
-        // Heartbeats so short that clients leave time for them.
+        // Heartbeats short enough that groups quiesce between client calls.
         let often = |options: &mut Options| {
             if seed.is_multiple_of(2) {
                 options.heartbeat = Duration::from_millis(5);

@@ -15,7 +15,7 @@ fn the_scenarios_of_the_contract_hold() {
         .unwrap_or_else(|(name, error)| panic!("{name}: {error}\n{}", error.transcript));
 }
 
-/// Transcripts write them in another way, and so did expectations have to.
+/// Regression: transcripts escape these characters, and expectations had to do the same.
 #[test]
 fn a_command_may_have_accents_and_quotes() {
     for command in ["café", "it's", "a\\b"] {
@@ -125,7 +125,7 @@ consensus_core::scenario_tests! { corpus() =>
     slow_disk_keeps_leadership
 }
 
-/// Each scenario fails where the bug it warns of is planted: the story is the right one.
+/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
 #[cfg(feature = "faults")]
 #[test]
 fn every_scenario_catches_its_bug() {

@@ -104,7 +104,7 @@ fn put(value: &'static str) -> Bytes {
     })
 }
 
-/// RF-87: what a client repeats after its node was restored from a snapshot is not done again.
+/// RF-87: a call that a client retries after a restore from a snapshot is not executed again.
 #[test]
 fn rf87_sessions_are_in_the_snapshot() {
     let mut one = Node::new(1, Limits::default());
@@ -127,7 +127,7 @@ fn rf87_sessions_are_in_the_snapshot() {
     two.committed(second);
     assert_eq!(two.version(), 2);
 
-    // Without the sessions it would be, or would be refused for want of a session.
+    // Without the sessions it would be executed again, or rejected for lack of a session.
     let mut none = Node::new(3, Limits::default());
     none.committed(first);
     assert_eq!(none.version(), 0);
@@ -176,7 +176,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
         "{found:?}"
     );
 
-    // A write is the leader's alone.
+    // Only the leader accepts writes.
     follower.call(2, put("not here"));
     assert!(matches!(
         follower.out.answers[..],
@@ -213,7 +213,7 @@ fn what_was_placed_under_an_older_term_may_still_be_carried_out() {
     assert_eq!(node.out.answers, [(call, Answer::Unknown)]);
 }
 
-/// The calls that it has taken wait until it hears from the others, and clients would wait with them.
+/// Its accepted calls wait until it hears from the others, and new clients must not wait with them.
 #[test]
 fn a_deposed_leader_sends_clients_on_also_when_it_takes_no_more_calls() {
     let limits = Limits {
@@ -240,7 +240,8 @@ fn a_deposed_leader_sends_clients_on_also_when_it_takes_no_more_calls() {
     );
 }
 
-/// A large state takes longer to write than a node waits before it asks again, and was written twice.
+/// Regression: a large state took longer to write than the node's retry interval, and was written
+/// twice.
 #[test]
 fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
     let limits = Limits {
@@ -289,7 +290,7 @@ impl StateMachine for Stored {
     }
 }
 
-/// A client repeats a call whose outcome is unknown, and would do so for ever.
+/// A client retries a call with an unknown outcome, and would otherwise do so forever.
 #[test]
 fn a_repeat_whose_result_was_lost_in_a_crash_is_refused_as_of_an_expired_session() {
     let mut node = Node::of(1, Stored, Limits::default());

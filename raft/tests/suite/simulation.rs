@@ -40,8 +40,8 @@ fn three_hundred_seeds_keep_every_promise() {
     );
 }
 
-/// What the seeds draw is really done: members change, leadership is handed over, snapshots are kept and
-/// received, and reads are answered.
+/// Checks that the drawn options take effect: memberships change, leadership is transferred,
+/// snapshots are taken and received, and reads are served.
 #[test]
 fn members_change_leaders_hand_over_and_reads_are_answered() {
     let traced = Settings {
@@ -74,8 +74,8 @@ fn members_change_leaders_hand_over_and_reads_are_answered() {
     );
 }
 
-/// Voters come and go, one at a time and jointly. All nodes are healed in the end, so that progress is owed
-/// whichever of them vote by then.
+/// Voters change one at a time and jointly. All nodes are healed at the end, so progress is
+/// required whichever of them vote by then.
 #[test]
 fn members_and_leaders_may_change_under_faults() {
     let restless = |options: &mut raft::Options| {
@@ -90,7 +90,7 @@ fn members_and_leaders_may_change_under_faults() {
     }
 }
 
-/// Groups that may rest have heartbeats so short that clients leave time for that.
+/// With quiescence, heartbeats are short enough that groups quiesce between client calls.
 fn operated(options: &mut raft::Options, may_rest: bool) {
     if may_rest {
         options.heartbeat = Duration::from_millis(5);
@@ -113,18 +113,18 @@ fn logs_may_be_evicted_from_memory_under_faults() {
     hold_operated::<Raft>(10_080..10_120, &operated, |node| node.may_rest(1));
 }
 
-/// Under its old number, with a counter of starts that begins anew.
+/// Under their old IDs, with boot numbers that restart.
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     let adjust = |options: &mut raft::Options, may_rest| {
         operated(options, may_rest);
-        // It would take the vote of a node that the group needs meanwhile.
+        // Churn could remove the vote of a node that the group needs meanwhile.
         options.unrest.every = 0;
     };
     hold_readmitted::<Raft>(0..250, &adjust, |node| node.may_rest(1), || None);
 }
 
-/// Which options a seed has depends on its number: no command knows them.
+/// A seed's options depend on its number, which no command reproduces.
 #[test]
 fn a_failure_while_nodes_are_replaced_names_the_call_that_repeats_it() {
     // No configuration allows it.
@@ -231,7 +231,8 @@ fn the_same_seed_takes_the_same_steps() {
     );
 }
 
-/// Also between a check of its quorum and the next heartbeat: who looks then must not take a healthy node for lost.
+/// Even between a quorum check and the next heartbeat, an observer must not see a healthy node as
+/// lost.
 #[test]
 fn a_leader_shows_healthy_followers_as_active_at_any_time() {
     let laboratory = Laboratory::<raft::Options> {
@@ -265,7 +266,8 @@ mod planted {
         (PlantedBug::OwnAckBeforeSync, 20, 1),
         (PlantedBug::CountsOldTerms, 300, 1),
         (PlantedBug::ShorterAppendTruncates, 20, 1),
-        // One seed in 22 finds it, and the first 150 may all be among the others: a share says more than the first.
+        // One seed in 22 finds it, so the first 150 may all miss. A required share is more robust
+        // than a first hit.
         (PlantedBug::CommitsUnverified, 480, 8),
         (PlantedBug::ReadBeforeOwnCommit, 150, 1),
         (PlantedBug::AnswersUnconfirmed, 150, 1),

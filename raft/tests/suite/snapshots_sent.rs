@@ -27,7 +27,8 @@ fn offered() -> (Group, Manifest) {
     (group, manifest)
 }
 
-/// Nodes 1 and 2 commit so many entries of a MiB, and node 1 takes a snapshot. What is sent to node 3 is lost.
+/// Nodes 1 and 2 commit `count` entries of 1 MiB, and node 1 takes a snapshot. Messages to node 3
+/// are lost.
 fn commit(group: &mut Group, count: u64) -> Manifest {
     for _ in 0..count {
         group.node(1).propose(Commands::one(&[0; MIB]));
@@ -61,7 +62,7 @@ fn offers(group: &mut Group) -> Vec<Index> {
     offers.collect()
 }
 
-/// What node 3 is offered within some heartbeat rounds from now on.
+/// The snapshot that node 3 is offered within the next heartbeat rounds.
 fn next_offer(group: &mut Group) -> Index {
     offers(group);
     for _ in 0..10 {
@@ -103,7 +104,7 @@ fn a_snapshot_that_fails_twice_at_the_same_byte_gives_way_to_the_next() {
     assert_eq!(next_offer(&mut group), second.index);
 }
 
-/// The follower's disk hangs, while its heartbeats are answered.
+/// The follower's disk hangs, but it still responds to heartbeats.
 #[test]
 fn a_transfer_that_stalls_and_fails_once_goes_on() {
     let (mut group, first) = offered();
@@ -142,7 +143,7 @@ fn a_transfer_goes_on_after_an_outage_of_minutes() {
     assert_eq!(next_offer(&mut group), first.index);
 }
 
-/// The log is long, so the storage asks for room as soon as the snapshot has arrived.
+/// The log is long, so the storage asks to reclaim as soon as the snapshot has arrived.
 #[test]
 fn a_follower_that_has_installed_a_snapshot_gets_the_log_that_follows() {
     let (mut group, first) = offered();
@@ -165,7 +166,7 @@ fn a_follower_that_has_installed_a_snapshot_gets_the_log_that_follows() {
     };
     reclaim(&mut group);
     assert_eq!(group.node(1).raft.status().base, first.index);
-    // The driver says so some seconds after a snapshot has arrived.
+    // The driver reports a failure some seconds after a snapshot has arrived.
     failed(&mut group, first.id);
     reclaim(&mut group);
     for _ in 0..10 {
@@ -177,8 +178,8 @@ fn a_follower_that_has_installed_a_snapshot_gets_the_log_that_follows() {
     assert_eq!(group.node(1).raft.status().base, second.index);
 }
 
-/// What follows a snapshot on its way is kept in memory, so that it is of use. That has a bound, and when it is reached,
-/// nothing is kept for that snapshot any more.
+/// The entries after a snapshot in transfer are retained in memory. Once that reaches its bound,
+/// nothing more is retained for that snapshot.
 #[test]
 fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever() {
     let (mut group, first) = offered();

@@ -12,8 +12,8 @@ fn leader(world: &World<Raft>, node: NodeId) -> Option<NodeId> {
     world.protocol(node).and_then(Raft::leader)
 }
 
-/// It is in the middle of sending a snapshot, and cannot vote: its disk is full. Two others have a majority, if the
-/// receiver of the snapshot takes part.
+/// The former leader is still sending a snapshot, and cannot vote because its disk is full. The two
+/// others are a majority only with the snapshot's receiver.
 #[test]
 fn a_leader_that_has_stepped_down_holds_up_no_election_by_what_it_sends() {
     let laboratory = Laboratory::<Options> {

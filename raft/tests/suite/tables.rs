@@ -172,14 +172,14 @@ fn of_a_higher_term() -> Vec<Message> {
     ]
 }
 
-/// RF-34: whatever kind of message brings the higher term, the leader is none any more, and neither its
-/// lease nor a proposal of the same batch goes on as if it were.
+/// RF-34: any kind of message with a higher term deposes the leader. Neither its lease nor a
+/// proposal in the same batch survives that.
 #[test]
 fn rf34_every_message_of_a_higher_term_ends_leadership() {
     for message in of_a_higher_term() {
         let mut group = led(|config| config.lease_percent = Some(50));
         let leader = group.node(1);
-        // Under its lease it answers at once.
+        // Under its lease it serves the read immediately.
         let token = Token(1);
         leader.batch([Input::Timer(Timer::Heartbeat)]);
         group.settle(|_, _| {});
@@ -257,8 +257,8 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
     assert_eq!(orders, 24);
 }
 
-/// Repairs the log of node 2 under node 1, whose log node 3 has too. How many refusals that took, if
-/// node 1 is elected.
+/// Repairs the log of node 2 under node 1, whose log node 3 shares. Returns the number of rejected
+/// appends, if node 1 is elected.
 fn repair(leader: &[u64], follower: &[u64]) -> usize {
     let newest = leader.iter().chain(follower).max().copied().unwrap_or(0);
     let node = |(id, terms)| {
@@ -292,13 +292,13 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
     refusals
 }
 
-/// Terms in either log: a refusal rules out one of them, the follower's or the leader's.
+/// The number of terms in either log. Each rejection rules out one of them.
 fn distinct(logs: [&[u64]; 2]) -> usize {
     let terms: std::collections::BTreeSet<_> = logs.concat().into_iter().collect();
     terms.len()
 }
 
-/// RF-43: the paper's figure 7, a to f: a follower's whole term is skipped at once.
+/// RF-43: the paper's figure 7, a to f: each step skips a follower's whole term.
 #[test]
 fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
     let leader = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -355,8 +355,8 @@ fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
 
 type Disk = Vec<(Lsn, Record)>;
 
-/// A lone node that has proposed entries, kept snapshots of them and let go what they cover; after each
-/// step, how many records were written and up to where they could go.
+/// A single node that has proposed entries, taken snapshots and released the covered records. Also
+/// returns, for each step, the last LSN written and the release point.
 fn compacted() -> (Disk, Vec<(Lsn, Lsn)>) {
     let mut config = config(1, 1);
     config.keep_bytes = 0;
@@ -384,9 +384,9 @@ fn recovers(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
     Ok((status.base, status.last))
 }
 
-/// RF-82, RF-83: wherever a crash comes between the file of a snapshot, its record and the end of the log
-/// that it covers, what is left boots, from the newest snapshot whose record is there or the one before,
-/// and lacks nothing that was on disk. A log that begins after a gap is damage, and is said to be.
+/// RF-82, RF-83: after a crash anywhere between writing a snapshot's file, writing its record and
+/// releasing the covered log, the node recovers from the newest recorded snapshot or the one
+/// before, and loses nothing durable. A log that starts after a gap is reported as corrupt.
 #[test]
 fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     let (disk, steps) = compacted();
@@ -407,7 +407,7 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
             _ => None,
         });
         let newest = snapshots.max().unwrap_or(Index::ZERO);
-        // Not compacted at all, and as far as was allowed: a disk may be anywhere between.
+        // The disk may have deleted anything from none to all of the released records.
         for from in [Lsn(1), Lsn(released.0 / 2), released] {
             let kept: Vec<_> = written
                 .iter()
@@ -424,7 +424,7 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
         }
     }
     assert!(checked > 600, "{checked}");
-    // One entry more than was let go.
+    // Drop one entry more than was released.
     let (written, released) = steps[0];
     let gap: Vec<_> = disk
         .iter()

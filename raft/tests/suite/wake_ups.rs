@@ -1,4 +1,4 @@
-//! What the application at a leader is woken for.
+//! The events for which a leader's application is woken.
 
 use crate::bare::Group;
 use consensus_core::{

@@ -12,7 +12,7 @@ type Cluster = manual_cluster::Cluster<ThreePhase>;
 
 const T: Transaction = first(1);
 
-/// Delivers what is under way from `from` to `to`, if it is such a message.
+/// Delivers the matching message in flight from `from` to `to`.
 fn deliver(c: &mut Cluster, from: u16, to: u16, what: fn(&Message) -> bool) {
     let chosen = |(f, t, message): &(u16, u16, Message)| (*f, *t) == (from, to) && what(message);
     let place = c.network.iter().position(chosen);
@@ -21,8 +21,8 @@ fn deliver(c: &mut Cluster, from: u16, to: u16, what: fn(&Message) -> bool) {
     c.deliver_to(to);
 }
 
-/// Three sites, each a participant, quorums of two. All have voted yes, the coordinator's pre-commits are
-/// under way, and node 3 has been asked by node 2, which campaigns.
+/// Three sites, each a participant, quorums of two. All have voted yes, the coordinator's
+/// pre-commits are in flight, and node 3 has been asked by node 2, which campaigns.
 fn asked_by_a_candidate(fault: Option<PlantedBug>) -> Cluster {
     let options = Options {
         mode: Mode::Quorum,
@@ -31,7 +31,7 @@ fn asked_by_a_candidate(fault: Option<PlantedBug>) -> Cluster {
     };
     let mut c = Cluster::new(3, &options);
     if fault.is_some() {
-        // The test goes on after the property that notices the bug first.
+        // The test continues past the property that detects the bug first.
         c.overlooked = vec!["report_is_durable"];
     }
     c.begin(1, &[1, 2, 3]);

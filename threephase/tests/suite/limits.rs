@@ -1,4 +1,4 @@
-//! Limits: what a participant keeps in memory, and time-outs as long as they can be.
+//! Limits: what a participant keeps in memory, and timeouts as long as they can be.
 
 use bytes::Bytes;
 use consensus_core::{

@@ -38,8 +38,8 @@ const CALM: Bounds = Bounds {
     transitions: 3_000_000,
 };
 
-/// Three sites, messages in any order and late at will, four of them under way at most, and an election
-/// at any moment.
+/// Three sites, with messages in any order and arbitrarily delayed, at most four in flight, and an
+/// election at any time.
 #[test]
 fn a_quorum_of_three_has_one_outcome_through_an_election() {
     let bounds = Bounds {

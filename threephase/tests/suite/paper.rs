@@ -27,7 +27,7 @@ const MODES: [Mode; 2] = [Mode::Classic, Mode::Quorum];
 /// The transaction of these stories.
 const T: Transaction = first(1);
 
-/// A transaction over all nodes, of which so many messages have arrived.
+/// A transaction over all nodes, after `deliveries` messages have arrived.
 fn after(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
     let mut c = cluster(nodes, mode);
     let all: Vec<u16> = (1..=nodes).collect();
@@ -39,7 +39,7 @@ fn after(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
     c
 }
 
-/// All have voted yes, and the coordinator's pre-commits are under way.
+/// All have voted yes, and the coordinator's pre-commits are in flight.
 fn until_pre_commit(c: &mut Cluster) {
     let sent = |c: &Cluster| {
         let mut messages = c.network.iter().map(|(.., message)| message);
@@ -51,7 +51,7 @@ fn until_pre_commit(c: &mut Cluster) {
     }
 }
 
-/// How many messages it takes from its begin until nothing is under way.
+/// The number of messages from the start of a transaction until none is in flight.
 fn length(nodes: u16, mode: Mode) -> usize {
     (0..)
         .find(|count| after(nodes, mode, *count).network.is_empty())
@@ -332,8 +332,9 @@ fn a_partition_blocks_the_minority_of_quorum_mode() {
     assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
 }
 
-/// The first half of E3PC's safety \[KeidarDolev98\]: a site that reports has stored the election before,
-/// and takes part in no older one. The old coordinator's pre-commit is refused, and cannot commit: TH-16.
+/// The first half of E3PC's safety \[KeidarDolev98\]: a site persists the election before it
+/// reports, and takes part in no older one. The old coordinator's pre-commit is rejected, so it
+/// cannot commit: TH-16.
 #[test]
 fn who_has_reported_refuses_older_attempts() {
     let mut c = cluster(4, Mode::Quorum);
@@ -441,8 +442,8 @@ fn the_newest_attempt_in_a_quorum_counts() {
     assert_eq!(outcomes(&mut c, &[2, 3]), [Some(Outcome::Abort)].into());
 }
 
-/// What a resource holds prepared after a crash and never voted for is aborted; what was committed and
-/// not carried out is committed.
+/// After a crash, a transaction that the resource holds prepared without a vote is aborted. One
+/// that was committed but not applied is committed.
 #[test]
 fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
     for mode in MODES {
@@ -489,8 +490,8 @@ fn a_commit_that_is_prepared_again_is_committed_again() {
     }
 }
 
-/// What a checkpoint covers is not sent to the resource again; what it does not cover is, in order. The
-/// same holds for a log written anew.
+/// Outcomes that a checkpoint covers are not sent to the resource again; the others are, in order.
+/// The same holds for a rewritten log.
 #[test]
 fn a_resource_is_rebuilt_from_its_checkpoint_and_what_came_after() {
     for mode in MODES {

@@ -70,8 +70,8 @@ fn partitions_divide_classic_mode_as_expected() {
     assert!(divided > 0);
 }
 
-/// A bound shorter than any message takes is only a hint in quorum mode: an elected node waits longer
-/// each time, and ends what the others left.
+/// In quorum mode a bound shorter than any message delay is only a hint: each elected node waits
+/// longer, and finishes what its predecessors left.
 #[test]
 fn quorum_mode_ends_although_its_bound_is_too_short() {
     let settings = Settings {

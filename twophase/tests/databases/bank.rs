@@ -41,7 +41,8 @@ pub(crate) trait Database {
         *self.running() = self.spawn();
         until("the server serves", async || {
             let serves = self.serves().await;
-            // Processes of the run before may still be dying; then it gives up at once.
+            // Processes of the previous run may still be exiting, in which case it gives up
+            // immediately.
             if !serves && self.running().has_ended() {
                 *self.running() = self.spawn();
             }
@@ -328,7 +329,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             tries += paid.tries;
             if paying.ended.is_multiple_of(10) {
                 let victim = paying.ended / 10 % 5;
-                // At a random moment of the payments that are under way.
+                // At a random moment of the payments that are in flight.
                 sleep(draw.moment()).await;
                 kills[victim] += 1;
                 self.kill(victims[victim]);

@@ -20,8 +20,8 @@ use std::{io::Write as _, time::Duration};
 /// Longer than any wait for a server, a node or a payment: a test that reaches it has failed.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Asks every few milliseconds until there is an answer: databases, and what an operator reads of a participant,
-/// tell nobody when they change.
+/// Polls every few milliseconds until there is a result. Neither databases nor a participant's
+/// status send notifications.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let answered = tokio::time::timeout(TIMEOUT, async {

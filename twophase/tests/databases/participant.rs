@@ -89,7 +89,8 @@ impl<R: Resource> Participant<R> {
         heard.await.is_err()
     }
 
-    /// Waits until an outcome that it was sent is carried out. Returns where that is known.
+    /// Waits until the participant has applied an outcome that it was sent. Returns where that is
+    /// recorded.
     pub(crate) async fn done(&mut self, transaction: Transaction) -> Kept {
         loop {
             match self.hear().await {
@@ -125,7 +126,7 @@ impl<R: Resource> Participant<R> {
         }
     }
 
-    /// Sends it an outcome, and waits until that is carried out.
+    /// Sends the participant an outcome, and waits until it is applied.
     pub(crate) async fn end(&mut self, event: Event) {
         let (Event::Commit { transaction, .. } | Event::Abort { transaction }) = &event else {
             panic!("{event:?} is no outcome");

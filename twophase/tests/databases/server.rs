@@ -1,5 +1,5 @@
-//! Files and process of a database server: in a temporary folder, as the user `nobody` if the test
-//! runs as root.
+//! Files and process of a database server: in a temporary directory, as the user `nobody` if the
+//! test runs as root.
 
 use std::{
     fs,
@@ -22,23 +22,23 @@ fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0)
 }
 
-/// The first of these folders, after those of `PATH`, that has all these programs.
-pub(crate) fn folder_with(
+/// The first of these directories, after those of `PATH`, that has all these programs.
+pub(crate) fn directory_with(
     programs: &[&str],
-    folders: impl IntoIterator<Item = PathBuf>,
+    directories: impl IntoIterator<Item = PathBuf>,
 ) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders = std::env::split_paths(&path).chain(folders);
-    folders.find(|folder| {
+    let mut directories = std::env::split_paths(&path).chain(directories);
+    directories.find(|directory| {
         let mut programs = programs.iter();
-        programs.all(|program| folder.join(program).exists())
+        programs.all(|program| directory.join(program).exists())
     })
 }
 
 /// A server's files. Removed when it is dropped.
-pub(crate) struct Folder(pub(crate) PathBuf);
+pub(crate) struct TestDir(pub(crate) PathBuf);
 
-impl Folder {
+impl TestDir {
     pub(crate) fn new(kind: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, SeqCst);
@@ -82,28 +82,28 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
 /// A server's first files, made once and copied by every server of the same time.
-pub(crate) struct Template(Mutex<Weak<Folder>>);
+pub(crate) struct Template(Mutex<Weak<TestDir>>);
 
 impl Template {
     pub(crate) const fn new() -> Self {
         Self(Mutex::new(Weak::new()))
     }
 
-    pub(crate) fn get(&self, make: impl FnOnce() -> Folder) -> Arc<Folder> {
+    pub(crate) fn get(&self, make: impl FnOnce() -> TestDir) -> Arc<TestDir> {
         let mut made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(made) = made.upgrade() {
             return made;
         }
-        let folder = Arc::new(make());
-        *made = Arc::downgrade(&folder);
-        folder
+        let directory = Arc::new(make());
+        *made = Arc::downgrade(&directory);
+        directory
     }
 }
 

@@ -1,4 +1,4 @@
-//! Connections between transactions: they serve again, and lost ones cost one time-out.
+//! Connections between transactions: they serve again, and lost ones cost one timeout.
 
 use crate::{
     databases::{bank::Database as _, proxy},
@@ -11,7 +11,7 @@ use consensus_core::{
 use mysql_async::OptsBuilder;
 use std::{ops::Range, time::Duration};
 
-/// Prepares these at once, so that each has a connection of its own.
+/// Prepares these concurrently, so that each has its own connection.
 async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
     for sequence in sequences.clone() {
         let (transaction, work) = (t(sequence), insert(sequence).into());
@@ -55,8 +55,8 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
     assert!(open <= 8 + 8 + 1 + 1, "{open} connections");
 }
 
-/// The server's machine has lost power, and another has taken its place. Only the first connection takes a time-out to fail,
-/// however many were idle or hold transactions.
+/// The server's machine has lost power, and another has taken its place. Only the first connection
+/// takes a timeout to fail, however many were idle or hold transactions.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let server = server().await;
     let here = server.socket().with_file_name("link");

@@ -25,7 +25,7 @@ use std::{
 };
 use twophase::mysql::{Discrepancy, Unsettled};
 
-/// Waits until it says why it cannot carry out an outcome.
+/// Waits until the participant reports why it cannot apply an outcome.
 async fn failure(participant: &Participant) -> String {
     let watch = participant.resource.watch();
     until("it says why", async || watch.failure()).await
@@ -138,7 +138,7 @@ pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
     }
     participant.end(commit(1)).await;
     server.run("SET GLOBAL read_only = 1").await;
-    // Nothing has to be carried out.
+    // There is no outcome to apply.
     let failure = failure(&participant).await;
     assert!(failure.contains("read-only"), "{failure}");
     // Earlier surveys have reported the second. From now on its connections are idle.
@@ -299,8 +299,8 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     .await;
 }
 
-/// The client gets so many rows of a query that does not say how many it wants: those beyond would seem to be missing. SHOW
-/// cannot say it.
+/// The server limits the rows of a query without its own limit, so further rows would seem to be
+/// missing. SHOW cannot set a limit.
 pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     const LIMIT: u64 = 1;
     let mut server = server().await;

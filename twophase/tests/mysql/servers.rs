@@ -3,7 +3,7 @@
 use crate::databases::{
     bank::Database,
     certificates,
-    server::{Folder, Running, Template, folder_with},
+    server::{Running, Template, TestDir, directory_with},
 };
 use mysql_async::{Conn, Opts, Row, prelude::Queryable as _};
 use std::{path::PathBuf, process::Command, sync::Arc};
@@ -15,8 +15,8 @@ pub(crate) fn programs() -> Option<(PathBuf, Option<PathBuf>)> {
         return Some((mysqld.into(), None));
     }
     let find = |name: &str| {
-        let folders = ["/usr/sbin", "/usr/local/mysql/bin"].map(PathBuf::from);
-        Some(folder_with(&[name], folders)?.join(name))
+        let directories = ["/usr/sbin", "/usr/local/mysql/bin"].map(PathBuf::from);
+        Some(directory_with(&[name], directories)?.join(name))
     };
     Some((find("mariadbd")?, Some(find("mariadb-install-db")?)))
 }
@@ -29,19 +29,19 @@ pub(crate) fn is_mysql() -> bool {
 /// A server and its database `bank`.
 pub(crate) struct Server {
     running: Running,
-    folder: Folder,
+    directory: TestDir,
     options: Vec<String>,
     /// The port on which it also accepts TLS connections.
     tls_port: Option<u16>,
-    _template: Arc<Folder>,
+    _template: Arc<TestDir>,
 }
 
-fn template() -> Arc<Folder> {
+fn template() -> Arc<TestDir> {
     static TEMPLATE: Template = Template::new();
     TEMPLATE.get(|| {
-        let folder = Folder::new("maria");
+        let directory = TestDir::new("maria");
         let (server, install) = programs().expect("looked for before");
-        let mut command = folder.command(install.as_ref().unwrap_or(&server));
+        let mut command = directory.command(install.as_ref().unwrap_or(&server));
         command.arg("--no-defaults");
         match install {
             Some(_) => command.args([
@@ -51,10 +51,10 @@ fn template() -> Arc<Folder> {
             ]),
             None => command.arg("--initialize-insecure"),
         };
-        command.arg(format!("--datadir={}", folder.data().display()));
+        command.arg(format!("--datadir={}", directory.data().display()));
         let output = command.output().unwrap();
         assert!(output.status.success(), "no first tables: {output:?}");
-        folder
+        directory
     })
 }
 
@@ -81,14 +81,14 @@ impl Server {
 
     async fn start_on(tls_port: Option<u16>, options: &[&str]) -> Self {
         let template = template();
-        let folder = Folder::new("maria");
-        folder.copy(&template.data(), &folder.data());
+        let directory = TestDir::new("maria");
+        directory.copy(&template.data(), &directory.data());
         if tls_port.is_some() {
-            certificates::write(&folder.0);
+            certificates::write(&directory.0);
         }
         let mut server = Self {
             running: Running::default(),
-            folder,
+            directory,
             options: owned(options),
             tls_port,
             _template: template,
@@ -99,7 +99,7 @@ impl Server {
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
-        self.folder.0.join("socket")
+        self.directory.0.join("socket")
     }
 
     /// With other options from now on.
@@ -111,7 +111,7 @@ impl Server {
 
     fn command(&self) -> Command {
         let (server, install) = programs().expect("looked for before");
-        let mut server = self.folder.command(&server);
+        let mut server = self.directory.command(&server);
         server.arg("--no-defaults");
         if let Some(port) = self.tls_port {
             server.args(["--bind-address=127.0.0.1", "--skip-name-resolve"]);
@@ -123,7 +123,7 @@ impl Server {
             ] {
                 server.arg(format!(
                     "--ssl-{option}={}",
-                    self.folder.0.join(file).display()
+                    self.directory.0.join(file).display()
                 ));
             }
         } else {
@@ -135,9 +135,9 @@ impl Server {
             None => server.args(["--innodb-redo-log-capacity=8M", "--mysqlx=OFF"]),
         };
         for (option, path) in [
-            ("datadir", self.folder.data()),
+            ("datadir", self.directory.data()),
             ("socket", self.socket()),
-            ("pid-file", self.folder.0.join("pid")),
+            ("pid-file", self.directory.0.join("pid")),
         ] {
             server.arg(format!("--{option}={}", path.display()));
         }
@@ -200,7 +200,7 @@ impl Database for Server {
     }
 
     fn spawn(&self) -> Running {
-        self.folder.spawn(self.command())
+        self.directory.spawn(self.command())
     }
 
     async fn serves(&self) -> bool {

@@ -141,8 +141,8 @@ pub(crate) async fn a_role_is_told_what_it_lacks() {
     );
 }
 
-/// A participant that starts again first reports what is held, leaves the transactions of others alone,
-/// and carries out what was decided.
+/// A restarted participant first reports its prepared transactions, leaves those of others alone,
+/// and applies the decided outcomes.
 pub(crate) async fn a_start_says_what_is_held_and_touches_nobody_elses() {
     let mut server = server().await;
     let mut other = server.connection().await;

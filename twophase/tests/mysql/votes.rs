@@ -229,7 +229,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     participant.end(commit(2)).await;
 }
 
-/// The server rolls back the whole transaction. Work that goes on after it changes nothing.
+/// The server rolls back the whole transaction. Work that continues afterwards changes nothing.
 pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     let server = server().await;
     server.run("INSERT INTO bank.t (id) VALUES (1), (2)").await;

@@ -78,12 +78,12 @@ impl Pair {
 impl Database for Pair {
     /// Whichever of the two can write: the example itself connects to it too, to make its tables.
     fn address(&self) -> String {
-        let mut folders = [self.primary.socket(), self.standby.socket()];
-        folders.sort();
+        let mut directories = [self.primary.socket(), self.standby.socket()];
+        directories.sort();
         format!(
             "host={},{} user=bank dbname=postgres target_session_attrs=read-write",
-            folders[0].display(),
-            folders[1].display()
+            directories[0].display(),
+            directories[1].display()
         )
     }
 
@@ -161,7 +161,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
             assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         }
         drop(participant);
-        // Outcomes are carried out all the same.
+        // Outcomes are still applied.
         let read_only = "ALTER DATABASE postgres SET default_transaction_read_only = on";
         pair.query(read_only).await;
         let mut participant = Participant::start(config.clone()).await;
@@ -288,7 +288,7 @@ pub(crate) async fn a_warning_of_something_else_delays_no_commit() {
     done.await.expect("it is confirmed");
 }
 
-/// What is sent to a lost machine is dropped. Here the queue of a port is full, and nobody empties it.
+/// Packets to a lost machine are dropped. Here a port's accept queue is full and never drained.
 pub(crate) async fn a_lost_machine_among_several_stops_no_start() {
     one_of_two_is_silent(1).await;
 }
@@ -383,8 +383,8 @@ pub(crate) async fn a_survey_of_a_lost_server_leaves_time_to_work() {
     assert_eq!(participant.prepare(2, INSERT).await, YES);
 }
 
-/// The server's machine has lost power, and another has taken its place. Only the first connection takes a time-out to fail,
-/// however many were idle.
+/// The server's machine has lost power, and another has taken its place. Only the first connection
+/// takes a timeout to fail, however many were idle.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let server = Server::with_table().await;
     let (stall, mut settings) = until_stalled(&server);

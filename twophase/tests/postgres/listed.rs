@@ -68,7 +68,7 @@ codec! {
     }
 }
 
-/// One more commit, and a participant that remembers so many forgets the oldest of them.
+/// After one more commit, a participant that remembers this many forgets the oldest.
 const MANY: u64 = 5_119;
 
 /// The name under which the only participant in its database may have prepared it.

@@ -78,7 +78,8 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
     }
 }
 
-/// Work that waits for a connection is given up at once, and keeps no place before other work.
+/// Work that is waiting for a connection is cancelled immediately, and gives up its place in the
+/// queue.
 pub(crate) async fn work_that_has_not_begun_is_given_up_at_once() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
@@ -372,7 +373,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
     assert_eq!(server.number("SELECT count(*) FROM t").await, 12);
 }
 
-/// As `pg_restore --no-acl` does it: the table is another one, has all rows, and nobody may use it.
+/// As after `pg_restore --no-acl`: the table is a new one with all rows, but without privileges.
 pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_question() {
     let server = crate::listed::server_with_role().await;
     server.query(MAKE_MARKERS).await;
@@ -408,7 +409,8 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
     assert_eq!(watch.unsettled(), []);
 }
 
-/// Without a table, a number proves a commit. A server that goes on from an older copy of its files gives it again.
+/// Without a marker table, a transaction number proves a commit. A server restored from an older
+/// copy of its files reuses that number.
 pub(crate) async fn a_number_that_is_given_again_proves_nothing() {
     let mut server = crate::listed::server_with_role().await;
     server.save();

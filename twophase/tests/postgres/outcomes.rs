@@ -137,8 +137,9 @@ async fn counts_only_with_its_standby(server: Server, config: Config) {
     assert_eq!(server.number(prepared).await, 0);
 }
 
-/// The server carries out a commit, and warns that the standby does not have it. Asked again, it finds nothing prepared. No row
-/// proves what the first release has prepared, and without a table nothing proves a commit after a failover.
+/// The server executes a commit, and warns that the standby does not have it. On a retry it finds
+/// nothing prepared. Transactions prepared by the first release have no marker row, and without a
+/// table nothing proves a commit after a failover.
 pub(crate) async fn a_commit_that_the_server_has_answered_is_not_missing() {
     for role in ["bank", "app"] {
         let mut server = crate::listed::server_with_role().await;
@@ -451,8 +452,8 @@ pub(crate) async fn what_the_first_release_left_in_doubt_is_not_asked_for_again(
     assert_eq!(participant.resource.watch().taken_over(), [t(2)]);
 }
 
-/// The same transaction is asked for again while it is still being rolled back: the rollback must not meet what
-/// is prepared anew.
+/// The same transaction is requested again while it is still being rolled back. The rollback must
+/// not hit the newly prepared one.
 pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;

@@ -3,7 +3,7 @@
 use crate::databases::{
     bank::Database,
     certificates,
-    server::{Folder, Running, Template, folder_with},
+    server::{Running, Template, TestDir, directory_with},
     until,
 };
 use std::{
@@ -16,46 +16,49 @@ use std::{
 };
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-/// The folder of the server's programs, wherever this system has it.
+/// The directory of the server's programs, wherever this system has it.
 pub(crate) fn programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let mut versions: Vec<_> = versions.flatten().map(|entry| entry.path()).collect();
     versions.sort();
-    let folders = versions.into_iter().rev().map(|folder| folder.join("bin"));
-    folder_with(
+    let directories = versions
+        .into_iter()
+        .rev()
+        .map(|directory| directory.join("bin"));
+    directory_with(
         &["initdb", "postgres", "pg_basebackup"],
-        folders.chain(["/usr/local/pgsql/bin".into()]),
+        directories.chain(["/usr/local/pgsql/bin".into()]),
     )
 }
 
 /// A server and its one database.
 pub(crate) struct Server {
     running: Running,
-    folder: Folder,
+    directory: TestDir,
     prepared_max: u32,
     /// The port on which it also accepts TLS connections.
     tls_port: Option<u16>,
-    _template: Arc<Folder>,
+    _template: Arc<TestDir>,
 }
 
 fn program(name: &str) -> PathBuf {
     programs().expect("looked for before").join(name)
 }
 
-fn address(folder: &Path) -> String {
-    format!("host={} user=bank dbname=postgres", folder.display())
+fn address(directory: &Path) -> String {
+    format!("host={} user=bank dbname=postgres", directory.display())
 }
 
-fn template() -> Arc<Folder> {
+fn template() -> Arc<TestDir> {
     static TEMPLATE: Template = Template::new();
     TEMPLATE.get(|| {
-        let folder = Folder::new("pg");
-        let mut initdb = folder.command(&program("initdb"));
+        let directory = TestDir::new("pg");
+        let mut initdb = directory.command(&program("initdb"));
         initdb.args(["--username=bank", "--auth=trust", "--encoding=UTF8"]);
         initdb.args(["--locale=C", "--no-sync", "--pgdata"]);
-        let status = initdb.arg(folder.data()).stdout(Stdio::null()).status();
+        let status = initdb.arg(directory.data()).stdout(Stdio::null()).status();
         assert!(status.unwrap().success(), "initdb has failed");
-        folder
+        directory
     })
 }
 
@@ -64,7 +67,7 @@ impl Server {
     pub(crate) async fn start(prepared_max: u32) -> Self {
         let mut server = Self::spare(prepared_max);
         let template = server._template.data();
-        server.folder.copy(&template, &server.folder.data());
+        server.directory.copy(&template, &server.directory.data());
         server.restart().await;
         server
     }
@@ -81,8 +84,8 @@ impl Server {
     pub(crate) async fn with_tls() -> (Self, u16) {
         let (mut server, port) = (Self::spare(8), certificates::free_port());
         server.tls_port = Some(port);
-        let data = server.folder.data();
-        server.folder.copy(&server._template.data(), &data);
+        let data = server.directory.data();
+        server.directory.copy(&server._template.data(), &data);
         certificates::write(server.socket());
         let access = "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n";
         fs::write(data.join("pg_hba.conf"), access).unwrap();
@@ -93,11 +96,11 @@ impl Server {
         (server, port)
     }
 
-    /// An empty folder for a standby: see [`follow`](Self::follow).
+    /// An empty directory for a standby: see [`follow`](Self::follow).
     pub(crate) fn spare(prepared_max: u32) -> Self {
         Self {
             running: Running::default(),
-            folder: Folder::new("pg"),
+            directory: TestDir::new("pg"),
             prepared_max,
             tls_port: None,
             _template: template(),
@@ -107,19 +110,19 @@ impl Server {
     /// Becomes the standby of `primary`, with a fresh copy of its files.
     pub(crate) async fn follow(&mut self, primary: &Self) {
         self.kill();
-        let _ = fs::remove_dir_all(self.folder.data());
-        let mut copy = self.folder.command(&program("pg_basebackup"));
+        let _ = fs::remove_dir_all(self.directory.data());
+        let mut copy = self.directory.command(&program("pg_basebackup"));
         copy.arg("--host").arg(primary.socket());
         copy.args(["--username=bank", "--checkpoint=fast", "--no-sync"]);
         copy.arg("--write-recovery-conf")
             .arg("--pgdata")
-            .arg(self.folder.data());
+            .arg(self.directory.data());
         assert!(copy.status().unwrap().success(), "no copy of the primary");
         let from = format!(
             "primary_conninfo = 'host={} user=bank application_name=standby'\n",
             primary.socket().display()
         );
-        let settings = self.folder.data().join("postgresql.auto.conf");
+        let settings = self.directory.data().join("postgresql.auto.conf");
         let mut settings = fs::OpenOptions::new().append(true).open(settings).unwrap();
         settings.write_all(from.as_bytes()).unwrap();
         self.restart().await;
@@ -131,13 +134,13 @@ impl Server {
     }
 
     pub(crate) fn socket(&self) -> &Path {
-        &self.folder.0
+        &self.directory.0
     }
 
     fn command(&self) -> Command {
-        let mut server = self.folder.command(&program("postgres"));
-        server.arg("-D").arg(self.folder.data());
-        server.arg("-k").arg(&self.folder.0);
+        let mut server = self.directory.command(&program("postgres"));
+        server.arg("-D").arg(self.directory.data());
+        server.arg("-k").arg(&self.directory.0);
         let prepared_max = format!("max_prepared_transactions={}", self.prepared_max);
         server.args(["-c", "listen_addresses=", "-c", &prepared_max]);
         if let Some(port) = self.tls_port {
@@ -154,8 +157,8 @@ impl Server {
     }
 
     /// Through a socket elsewhere.
-    pub(crate) fn config_at(&self, folder: &Path) -> Config {
-        let mut config: Config = address(folder).parse().unwrap();
+    pub(crate) fn config_at(&self, directory: &Path) -> Config {
+        let mut config: Config = address(directory).parse().unwrap();
         if let Some(port) = self.tls_port {
             config.port(port);
         }
@@ -176,7 +179,8 @@ impl Server {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 
-    /// Ends it as a crash does, and waits for all its processes: after SIGKILL some go on writing for a moment.
+    /// Kills the server like a crash, and waits for all its processes: after SIGKILL some keep
+    /// writing briefly.
     fn crash(&mut self) {
         self.running.end_by("-QUIT");
     }
@@ -184,16 +188,16 @@ impl Server {
     /// Ends it, and keeps a copy of its files, as a backup or a standby that lags would.
     pub(crate) fn save(&mut self) {
         self.crash();
-        let saved = self.folder.0.join("saved");
-        self.folder.copy(&self.folder.data(), &saved);
+        let saved = self.directory.0.join("saved");
+        self.directory.copy(&self.directory.data(), &saved);
     }
 
     /// Ends it, and goes back to the copy.
     pub(crate) fn restore(&mut self) {
         self.crash();
-        fs::remove_dir_all(self.folder.data()).unwrap();
-        let saved = self.folder.0.join("saved");
-        self.folder.copy(&saved, &self.folder.data());
+        fs::remove_dir_all(self.directory.data()).unwrap();
+        let saved = self.directory.0.join("saved");
+        self.directory.copy(&saved, &self.directory.data());
     }
 
     pub(crate) async fn number(&self, sql: &str) -> i64 {
@@ -218,7 +222,7 @@ impl Database for Server {
     }
 
     fn spawn(&self) -> Running {
-        self.folder.spawn(self.command())
+        self.directory.spawn(self.command())
     }
 
     async fn serves(&self) -> bool {

@@ -44,9 +44,9 @@ pub(crate) async fn the_first_release_refuses_the_folders_of_participants() {
     let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
     paying.await.unwrap();
     let command = bank.nodes.command(&[]);
-    let folder = Path::new(command.get_args().next().unwrap());
+    let directory = Path::new(command.get_args().next().unwrap());
     let versions = [COORDINATOR, PAYS, IS_PAID].map(|node| {
-        let identity = folder.join(format!("data-{node}/identity"));
+        let identity = directory.join(format!("data-{node}/identity"));
         fs::read(identity).unwrap()[12]
     });
     assert_eq!(versions, [1, 2, 2]);
@@ -68,10 +68,10 @@ pub(crate) async fn slow_work_is_committed() {
     bank.audit(&payments.into()).await;
 }
 
-/// The node waits for its database, perhaps for ever, so it has to say what is wrong there.
+/// The node may wait for its database indefinitely, so it must report the problem.
 pub(crate) async fn a_node_says_what_its_database_refuses() {
     let bank = bank("pg-refused").await;
-    // Then the folder is complete.
+    // Then the directory is complete.
     pay(&bank, "rent").await.unwrap();
     bank.nodes.kill(PAYS);
     let address = bank.pays.address();
@@ -91,12 +91,12 @@ fn pay(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Paid> {
     tokio::task::spawn_blocking(bank.payer(name, 10))
 }
 
-/// Both databases hold a payment prepared, and the disk that says how it was decided is gone. An operator settles it, and the
-/// databases go on in a new cluster.
+/// Both databases hold a prepared payment, and the disk with its decision is lost. An operator
+/// settles it, and the databases continue in a new cluster.
 pub(crate) async fn the_coordinator_is_lost_for_good() {
     let mut bank = bank("pg-lost").await;
     pay(&bank, "food").await.unwrap();
-    // Carried out in both databases: it could be taken for the next one.
+    // Wait until both databases have applied it, or it could be mistaken for the next one.
     bank.audit(&[("food".to_owned(), 10)].into()).await;
     bank.kill(Victim::Node(COORDINATOR));
     let paying = pay(&bank, "rent");
@@ -128,7 +128,8 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     }
     let command = bank.nodes.command(&[]);
     let dir = PathBuf::from(command.get_args().next().unwrap());
-    // At once: the payer still asks, and would read half a folder.
+    // Remove the directory atomically: the payer is still querying, and would otherwise read part
+    // of it.
     let lost = dir.with_extension("lost");
     fs::rename(&dir, &lost).unwrap();
     fs::remove_dir_all(&lost).unwrap();

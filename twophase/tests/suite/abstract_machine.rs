@@ -118,7 +118,8 @@ impl Model for Machine {
     }
 }
 
-/// As many distinct states as TLC counts for `tla/TwoPhase.cfg` with so many managers.
+/// The number of distinct states equals TLC's count for `tla/TwoPhase.cfg` with the same number of
+/// managers.
 #[test]
 fn its_states_are_as_many_as_tla_counts() {
     for (managers, states) in [(3, 288), (5, 8_832), (7, 296_448)] {

@@ -148,7 +148,7 @@ fn an_abort_costs_what_its_presumption_says() {
             refuses,
         ]
     };
-    // Nothing at the coordinator, which forgets at once; no acknowledgement.
+    // The coordinator writes nothing and forgets immediately; there is no acknowledgement.
     check(Presumption::Abort, &wills, count(0, 0, 5), &told(2, 1, 1));
     // Collecting forced, abort and end lazy; acknowledged.
     check(Presumption::Commit, &wills, count(3, 1, 5), &told(2, 2, 2));

@@ -111,8 +111,8 @@ fn committed_by_hand(truth: Outcome) -> Cluster {
     c
 }
 
-/// A commit that a checkpoint covers is not sent again, although the true outcome came before the
-/// resource had carried out the heuristic decision.
+/// A commit that a checkpoint covers is not sent again, although the true outcome arrived before
+/// the resource had applied the heuristic decision.
 #[test]
 fn a_commit_by_hand_that_a_checkpoint_covers_is_not_told_again() {
     for truth in [Outcome::Commit, Outcome::Abort] {

@@ -48,7 +48,7 @@ struct Node {
     timers: BTreeMap<Timer, Time>,
 }
 
-/// Three nodes whose disks write at once. Each link sends one message after the other.
+/// Three nodes whose writes are durable immediately. Each link sends one message at a time.
 struct Network {
     now: Time,
     nodes: BTreeMap<NodeId, Node>,
@@ -224,7 +224,7 @@ fn long_work_is_sent_again_when_a_lost_connection_is_back() {
     }
 }
 
-/// The vote was under way when the connection was lost.
+/// The vote was in flight when the connection was lost.
 #[test]
 fn long_work_is_not_sent_again_to_a_participant_that_votes() {
     let mut c = cluster(3, &Options::default());

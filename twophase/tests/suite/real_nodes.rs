@@ -160,25 +160,25 @@ impl Resource for Names {
 }
 
 /// Removed in the end.
-pub(super) struct Folder(PathBuf);
+pub(super) struct TestDir(PathBuf);
 
-impl Folder {
+impl TestDir {
     /// `test` sets it apart from those of other tests.
     pub(super) fn new(test: &str) -> Self {
         let name = format!("transactions-{test}-{}", std::process::id());
-        let folder = Self(std::env::temp_dir().join(name));
-        let _ = fs::remove_dir_all(&folder.0);
-        folder
+        let directory = Self(std::env::temp_dir().join(name));
+        let _ = fs::remove_dir_all(&directory.0);
+        directory
     }
 
-    /// A cluster of so many nodes in it.
+    /// A cluster of `nodes` nodes in this directory.
     pub(super) fn cluster(&self, nodes: usize) -> ClusterDir {
         let dir = ClusterDir::open_or_create(&self.0, &free_addresses(nodes));
         dir.expect("the folder can be written")
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -189,18 +189,19 @@ struct Nodes {
     running: BTreeMap<NodeId, RunningNode<TwoPhase>>,
     names: Names,
     dir: ClusterDir,
-    _folder: Folder,
+    _directory: TestDir,
 }
 
 impl Nodes {
-    /// `test` sets the folder apart from those of other tests. The resource of [`OTHER`] is held up by the test.
+    /// `test` sets the directory apart from those of other tests. The resource of [`OTHER`] is held
+    /// up by the test.
     async fn start(test: &str) -> Self {
-        let folder = Folder::new(test);
+        let directory = TestDir::new(test);
         let mut nodes = Self {
             running: BTreeMap::new(),
             names: Names::default(),
-            dir: folder.cluster(3),
-            _folder: folder,
+            dir: directory.cluster(3),
+            _directory: directory,
         };
         let names = nodes.names.clone();
         nodes.run(COORDINATOR, NoResource::default()).await;
@@ -293,7 +294,7 @@ async fn a_client_hears_what_has_become_of_its_transaction() {
     assert_eq!(nowhere, Err(TransactionError::Unreachable(unreachable)));
 }
 
-/// The client gives up, and the transaction goes on. Its name keeps it from being done twice.
+/// The client gives up, but the transaction continues. Its name keeps it from being executed twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn work_whose_outcome_is_unknown_is_done_once() {
     let nodes = Nodes::start("unknown").await;

@@ -1,6 +1,6 @@
 //! A replicated coordinator, whose machine is lost.
 
-use crate::real_nodes::{Folder, MADE_BEFORE, Names, TIMEOUT, settings, until};
+use crate::real_nodes::{MADE_BEFORE, Names, TIMEOUT, TestDir, settings, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Boot, ClientId, Input, Members, NodeId, Sequence, Time, Token,
@@ -56,19 +56,19 @@ struct Nodes {
     one: Names,
     other: Names,
     dir: ClusterDir,
-    _folder: Folder,
+    _directory: TestDir,
 }
 
 impl Nodes {
-    /// `test` sets the folder apart from those of other tests.
+    /// `test` sets the directory apart from those of other tests.
     async fn start(test: &str) -> Self {
-        let folder = Folder::new(test);
+        let directory = TestDir::new(test);
         let mut nodes = Self {
             running: BTreeMap::new(),
             one: Names::default(),
             other: Names::default(),
-            dir: folder.cluster(5),
-            _folder: folder,
+            dir: directory.cluster(5),
+            _directory: directory,
         };
         let (one, other) = (nodes.one.clone(), nodes.other.clone());
         nodes.run(ONE, one).await;
@@ -84,7 +84,7 @@ impl Nodes {
         settings.protocol.replicas = Some(3);
         // On a busy machine the nodes take long to connect.
         settings.protocol.outer.vote_rounds = u32::MAX;
-        // An election would end the transaction under way.
+        // An election would abort the transaction in flight.
         settings.protocol.group.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
         let running = self.dir.start_participant_with(settings, resource).await;
         self.running.insert(node, running.expect("it starts"));
@@ -238,7 +238,7 @@ impl Story {
         self.hear();
     }
 
-    /// The participants can do everything, and do it at once.
+    /// The participants accept all work, and finish it immediately.
     fn hear(&mut self) {
         for (node, event) in self.world.take_told() {
             let (transaction, outcome) = match event {
@@ -321,7 +321,7 @@ fn a_machine_says_that_it_coordinates_no_more() {
     assert_eq!(nodes, [leader]);
 }
 
-/// Otherwise they would wait for ever, and in the end leave no room for others.
+/// Otherwise they would wait forever, and eventually crowd out other calls.
 #[test]
 fn calls_to_a_coordinator_that_has_moved_are_answered() {
     let work = vec![(ONE, "rent".into())];

@@ -73,7 +73,8 @@ fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
     }
 }
 
-/// A replicated coordinator moves when its machine no longer leads. A scenario would wait for ever until it has converged.
+/// A replicated coordinator moves when its machine no longer leads. A scenario would wait forever
+/// until it has converged.
 #[test]
 fn a_coordinator_that_has_moved_owes_no_answer() {
     fn check<W: Words<TwoPhase>>() {

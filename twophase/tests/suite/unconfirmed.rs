@@ -1,4 +1,4 @@
-//! Outcomes that a participant does not carry out, as its coordinator reports them.
+//! Outcomes that a participant does not apply, as its coordinator reports them.
 
 use crate::presumptions::{Cluster, cluster};
 use consensus_core::{

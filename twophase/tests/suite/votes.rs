@@ -10,8 +10,8 @@ use consensus_core::{
 use std::time::Duration;
 use twophase::{Ballot, Message, Options, Presumption, Timer};
 
-/// Node 3 votes no, or has not voted, and its vote is lost; node 2 asks it for the outcome, and aborts. After a restart
-/// node 3 is asked to vote anew.
+/// Node 3 votes no and its vote is lost, or it has not voted. Node 2 asks it for the outcome, and
+/// aborts. After a restart node 3 is asked to vote again.
 fn relies_on_a_no(refuses: bool, writes_anew: bool) {
     let mut c = cluster(3, &Options::default());
     if refuses {
@@ -90,7 +90,8 @@ fn a_restarted_participant_is_not_taken_for_its_former_incarnation() {
     assert_eq!(c.answer(2), Some((Outcome::Commit, AbortReason::None)));
 }
 
-/// Node 2 was cut off when the transaction was aborted, which it is not told again. Its rows are locked for the next one too.
+/// Node 2 was partitioned when the transaction aborted, and the abort is not resent. Its rows stay
+/// locked against the next transaction.
 #[test]
 fn a_participant_asks_again_as_soon_as_its_coordinator_greets_it() {
     let mut c = cluster(3, &Options::default());

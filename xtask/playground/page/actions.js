@@ -40,7 +40,7 @@ function nodeActions(recording, node, count) {
     const transaction = `T${count + 1}`;
     actions.push(node === 1
       ? { text: "Begin a transaction", step: () => `begin a ${transaction} ${others()}`, counts: true }
-      : { text: `Begin one that ${name} refuses`, step: () => `begin a ${transaction} ${others(name)}`, counts: true });
+      : { text: `Begin one that ${name} rejects`, step: () => `begin a ${transaction} ${others(name)}`, counts: true });
   } else {
     const proposed = value(count);
     actions.push({
@@ -50,19 +50,19 @@ function nodeActions(recording, node, count) {
     actions.push({ text: "Read", step: (r) => CONTRACT[r.algorithm] === "register" ? `read ${name} k` : `read ${name}` });
   }
   actions.push(
-    { text: "Crash", title: "The process dies; what it wrote reaches the disk", step: () => `crash ${name} keeping all` },
-    { text: "Power loss", title: "What was not synced is lost", step: () => `crash ${name}` },
+    { text: "Crash", title: "The process dies; its writes still reach the disk", step: () => `crash ${name} keeping all` },
+    { text: "Power loss", title: "Unsynced writes are lost", step: () => `crash ${name}` },
     { text: "Pause", step: () => `pause ${name}` },
     { text: "Isolate", step: () => `isolate ${name}` },
     { text: "Mend links", step: () => `mend ${name}-*` },
     { text: "Slow disk", title: "Each sync takes 60 ms", step: () => `disk ${name} takes 60ms` },
   );
   if (contract === "log") {
-    if (view.leads) actions.push({ text: "Hand leadership over", step: () => `transfer ${name}` });
+    if (view.leads) actions.push({ text: "Transfer leadership", step: () => `transfer ${name}` });
     else actions.push(
       { text: "Remove from the group", step: () => `change leader remove ${name}` },
       { text: "Add as learner", step: () => `change leader add ${name}` },
-      { text: "Let it vote", step: () => `change leader promote ${name}` },
+      { text: "Promote to voter", step: () => `change leader promote ${name}` },
     );
   }
   return actions;

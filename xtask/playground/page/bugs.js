@@ -9,7 +9,7 @@ function bugs() {
 
 function source() {
   const bug = known.find((one) => one.name === $("algorithm").value).bugs.find((one) => one.name === $("bug").value);
-  $("bugsource").textContent = bug ? `Forbidden by ${bug.source}. Runs with it are this page's alone.` : "";
+  $("bugsource").textContent = bug ? `Forbidden by ${bug.source}. It runs only on this page.` : "";
   $("hunt").disabled = !bug;
 }
 
@@ -35,7 +35,7 @@ async function hunt() {
     }
   }
   if (found && state.hunting === search) openSeed(algorithm, found);
-  else if (!found) $("bugsource").textContent = "No seed showed it so far.";
+  else if (!found) $("bugsource").textContent = "No seed has exposed it yet.";
   state.hunting = null;
   $("hunt").textContent = "Find a seed";
 }

@@ -1,5 +1,5 @@
 "use strict";
-// The cluster at one moment: nodes, links, and messages under way.
+// The cluster at one moment: nodes, links, and messages in flight.
 
 const NAMES = " abcdefghijklmnopqrstuvwxyz";
 const SVG = "http://www.w3.org/2000/svg";

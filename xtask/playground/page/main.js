@@ -11,9 +11,9 @@ const state = {
   chapters: null, chapter: 0,
   /// A seed of the simulator is shown: it cannot be changed.
   seed: null,
-  /// The search for a seed that is under way.
+  /// The seed search in progress.
   hunting: null,
-  /// Said until something else is opened.
+  /// A notice that is shown until something else is opened.
   notice: "",
 };
 let engine, known;
@@ -355,7 +355,7 @@ function judge() {
   const sentence = words?.text || property;
   const source = words?.source ? ` (${words.source})` : "";
   const text = isOver
-    ? `<strong>No longer true: ${plainText(sentence.toLowerCase())}</strong>${plainText(source)}. ${plainText(reason)}.${expected ? " The algorithm does not promise it here." : ""}`
+    ? `<strong>No longer true: ${plainText(sentence.toLowerCase())}</strong>${plainText(source)}. ${plainText(reason)}.${expected ? " The algorithm does not guarantee it under these faults." : ""}`
     : `${state.t >= fallen.before(fallen.end) ? "The next event" : "This run"} breaks a property: <strong>${plainText(sentence)}</strong>${plainText(source)}.`;
   pronounce(text, expected || !isOver);
 }
@@ -394,8 +394,8 @@ function inspect() {
   const recording = selection?.recording ?? state.recordings[0];
   if (!recording) return;
   let text = state.seed
-    ? `A seed of the simulator, as it ran: ${state.seed.words}. Its faults are drawn by the seed.${state.seed.skipped ? ` The first ${state.seed.skipped} events are left out.` : ""}`
-    : "Select a node, a link or a message to do something to it.";
+    ? `A replay of a simulator seed: ${state.seed.words}. The seed determines its faults.${state.seed.skipped ? ` The first ${state.seed.skipped} events are left out.` : ""}`
+    : "Select a node, a link or a message to act on it.";
   let actions = [];
   if (selection?.node) {
     text = `Node ${NAMES[selection.node]}: ${describe(recording.look(selection.node, t))}`;
@@ -455,7 +455,7 @@ function listen() {
   $("share").addEventListener("click", async () => {
     // Not `location.hash`: that would open the run again.
     history.replaceState(null, "", `#${await address()}`);
-    try { await navigator.clipboard.writeText(location.href); $("share").textContent = "Copied"; } catch { $("share").textContent = "In the address"; }
+    try { await navigator.clipboard.writeText(location.href); $("share").textContent = "Copied"; } catch { $("share").textContent = "In the address bar"; }
     setTimeout(() => { $("share").textContent = "Copy link"; }, 1600);
   });
   addEventListener("resize", () => {
@@ -535,5 +535,5 @@ async function main() {
 main().catch((error) => {
   const host = $("verdict");
   host.hidden = false;
-  host.textContent = `This page does not work here: ${error.message}. It needs a browser of 2023 or later.`;
+  host.textContent = `This page does not work here: ${error.message}. It needs a browser from 2023 or later.`;
 });

@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 thread_local! {
-    /// Runs under way by the names that the page gave them.
+    /// The open runs, by the names that the page gave them.
     static RUNS: RefCell<BTreeMap<String, Box<dyn Run>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -24,7 +24,7 @@ macro_rules! on {
             "raft" => $function::<raft::Raft>($($argument),*),
             "twophase" => $function::<twophase::TwoPhase>($($argument),*),
             "threephase" => $function::<threephase::ThreePhase>($($argument),*),
-            name => Err(format!("`{name}` is no algorithm; there are {}", ALGORITHMS.join(", "))),
+            name => Err(format!("`{name}` is not an algorithm; choose from {}", ALGORITHMS.join(", "))),
         }
     };
 }
@@ -94,14 +94,14 @@ fn with<T>(name: &str, what: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T, S
 fn span(millis: &str) -> Result<Duration, String> {
     let millis: f64 = millis
         .parse()
-        .map_err(|_| format!("`{millis}` is no time"))?;
+        .map_err(|_| format!("`{millis}` is not a duration"))?;
     // Whole microseconds: the precision of scenario files.
     Ok(Duration::from_micros(
         (millis.max(0.0) * 1_000.0).round() as u64
     ))
 }
 
-fn asked(question: &str) -> Result<String, String> {
+fn execute(question: &str) -> Result<String, String> {
     let (head, body) = question.split_once('\n').unwrap_or((question, ""));
     let words: Vec<&str> = head.split_whitespace().collect();
     match words.as_slice() {
@@ -139,7 +139,7 @@ fn asked(question: &str) -> Result<String, String> {
             let seed = Seed::read(words)?;
             json(&on!(*algorithm, shot(&seed))?)
         }
-        _ => Err(format!("`{head}` is no question")),
+        _ => Err(format!("`{head}` is not a command")),
     }
 }
 
@@ -151,10 +151,10 @@ fn shot<A: Shown>(seed: &Seed) -> Result<hunt::Shot, String> {
     hunt::show::<A>(seed)
 }
 
-/// Answers with JSON; `{"error": "…"}` when a command cannot be carried out.
+/// Executes a command and returns JSON; `{"error": "…"}` on failure.
 #[must_use]
 pub fn answer(question: &str) -> String {
-    asked(question).unwrap_or_else(|error| {
+    execute(question).unwrap_or_else(|error| {
         let error = BTreeMap::from([("error", error)]);
         json(&error).unwrap_or_default()
     })

@@ -1,4 +1,4 @@
-//! Seeds of the simulator: searched for failures, minimised, and shown.
+//! Searches simulator seeds for failures, minimises them, and prepares them for display.
 
 use crate::{
     live::{Change, Looks, watcher},
@@ -12,7 +12,7 @@ use consensus_core::{
 use serde::Serialize;
 use std::{cell::RefCell, rc::Rc};
 
-/// Events of a seed that a page can hold. If there are more, the last ones are kept.
+/// The maximum number of events shown for a seed. If there are more, the last ones are kept.
 const EVENTS: usize = 12_000;
 
 /// A seed and the settings of its run.
@@ -33,7 +33,11 @@ impl Seed {
         };
         for word in words {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let number = || value.parse().map_err(|_| format!("`{value}` is no number"));
+            let number = || {
+                value
+                    .parse()
+                    .map_err(|_| format!("`{value}` is not a number"))
+            };
             match name {
                 "seed" => seed.number = number()?,
                 "nodes" => seed.settings.nodes = Some(number()? as usize),
@@ -44,7 +48,7 @@ impl Seed {
                     seed.settings.faults = kinds;
                 }
                 "planted" => seed.bug = Some(value.to_owned()),
-                _ => return Err(format!("`{name}` says nothing about a seed")),
+                _ => return Err(format!("`{name}` is not a setting of a seed")),
             }
         }
         Ok(seed)
@@ -77,7 +81,7 @@ impl Seed {
     fn run<A: Shown>(&self, looks: Option<&Rc<RefCell<Looks>>>) -> Outcome {
         let plant = |options: &mut A::Options| {
             if let Some(bug) = &self.bug {
-                // The name was read before.
+                // The name has already been validated.
                 let _ = A::plant(options, bug);
             }
         };
@@ -153,7 +157,7 @@ pub(crate) struct Shot {
     events: Vec<Event>,
     changes: Vec<Change>,
     words: String,
-    /// What was drawn from the seed.
+    /// The settings that the seed chose at random.
     drawn: String,
     operations: u64,
     #[serde(skip_serializing_if = "Option::is_none")]

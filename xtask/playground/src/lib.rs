@@ -1,8 +1,8 @@
 //! Entry points of the playground's WebAssembly program: [`command::answer`] takes a command as text and
 //! returns JSON.
 //!
-//! Commands and answers pass through two buffers. The page gets their addresses from the functions here, so
-//! that neither generated glue code nor an unsafe block is needed.
+//! Commands and responses pass through two buffers. The page gets their addresses from the
+//! functions here, so that neither generated glue code nor an unsafe block is needed.
 
 pub mod command;
 mod hunt;
@@ -30,7 +30,7 @@ pub extern "C" fn question(length: usize) -> *mut u8 {
     })
 }
 
-/// Carries out the command, and returns the length of the answer.
+/// Executes the command, and returns the length of the response.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn ask() -> usize {
@@ -48,14 +48,14 @@ pub extern "C" fn ask() -> usize {
     length
 }
 
-/// Returns the address of the answer.
+/// Returns the address of the response.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn answer() -> *const u8 {
     ANSWER.with_borrow(|answer| answer.as_ptr())
 }
 
-/// Copies the message of a panic to the answer, and returns its length.
+/// Copies the last panic's message to the response buffer, and returns its length.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn panicked() -> usize {

@@ -52,8 +52,8 @@ impl Looks {
         }
     }
 
-    /// What a node that is down has on its disk. It does not know there what was decided: that is shown as the
-    /// node knew it last.
+    /// The disk contents of a node that is down. The disk does not record which entries are
+    /// decided, so they keep the state that the node last knew.
     fn left<A: Shown>(&self, world: &World<A>, node: NodeId) -> Vec<Cell> {
         let before = self.last.get(usize::from(node.0));
         let before = before.map_or(&[][..], |view| &view.cells);
@@ -128,7 +128,7 @@ pub(crate) fn watcher<A: Shown>(looks: &Rc<RefCell<Looks>>) -> Watch<A> {
     Box::new(move |world, node| looks.borrow_mut().look(world, node))
 }
 
-/// What is new since the last request of the page.
+/// The updates since the page's last request.
 #[derive(Serialize, Debug)]
 pub(crate) struct News {
     /// Simulated milliseconds.
@@ -138,7 +138,7 @@ pub(crate) struct News {
     since: usize,
     events: Vec<Event>,
     changes: Vec<Change>,
-    /// Messages under way, and when they arrive; none for messages that are held.
+    /// Messages in flight, with their arrival times; `None` for messages that are held.
     arrivals: Vec<(u64, Option<f64>)>,
     /// Links that lose every message.
     cut: Vec<(u16, u16)>,
@@ -170,7 +170,7 @@ pub(crate) trait Run {
     fn play(&mut self, line: &str);
     /// Lets time pass.
     fn pass(&mut self, span: Duration);
-    /// What is new since the last call.
+    /// The updates since the last call.
     fn news(&mut self) -> News;
     /// The steps as a scenario file.
     fn script(&self) -> String;

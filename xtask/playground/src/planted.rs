@@ -3,37 +3,37 @@
 /// What a bug does, and the source that forbids it. None when there is no description yet.
 pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static str)> {
     Some(match (algorithm, name) {
-        ("raft", "VoteBeforeDisk") => ("Votes before the disk has the vote", "Ongaro 2014, §3.8"),
+        ("raft", "VoteBeforeDisk") => ("Votes before the vote is durable", "Ongaro 2014, §3.8"),
         ("raft", "TermAndVoteApart") => (
             "Writes the vote and its term as two records",
             "Ongaro 2014, §3.8",
         ),
         ("raft", "OwnAckBeforeSync") => (
-            "The leader counts itself before its own disk has the entry",
+            "The leader counts itself before the entry is durable on its own disk",
             "Ongaro 2014, §10.2.1",
         ),
         ("raft", "CountsOldTerms") => (
-            "Commits entries of older terms by counting copies",
+            "Commits entries of older terms by counting replicas",
             "Ongaro 2014, figure 3.7",
         ),
         ("raft", "ShorterAppendTruncates") => (
-            "A late, shorter append cuts the log off",
+            "A delayed, shorter append truncates the log",
             "Ongaro 2014, §3.5",
         ),
         ("raft", "CommitsUnverified") => (
-            "A follower commits more than the leader vouched for",
+            "A follower commits entries that it has not matched with the leader",
             "Ongaro 2014, §3.5",
         ),
         ("raft", "ReadBeforeOwnCommit") => (
-            "Reads before its term has committed anything",
+            "Serves reads before committing an entry in its term",
             "Ongaro 2014, §6.4",
         ),
         ("raft", "AnswersUnconfirmed") => (
-            "Answers reads without asking whether it still leads",
+            "Serves reads without confirming its leadership",
             "Ongaro 2014, §6.4",
         ),
         ("multipaxos", "PromiseBeforeDisk") => (
-            "Promises before the disk has the promise",
+            "Promises before the promise is durable",
             "Lamport 2001, §2.2",
         ),
         ("multipaxos", "OnePromiseForAll") => (
@@ -45,23 +45,23 @@ pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static
             "Lamport 2001, §3",
         ),
         ("multipaxos", "TrimmedSaysNothing") => (
-            "A trimmed acceptor says that it has accepted nothing",
+            "A trimmed acceptor reports that it has accepted nothing",
             "Lamport 2001, §2.2",
         ),
         ("multipaxos", "ChosenUnverified") => (
-            "Executes what it accepted under an older ballot",
+            "Applies a value that it accepted under an older ballot",
             "Lamport 2001, §2.3",
         ),
         ("paxos", "PromiseBeforeDisk") => (
-            "Promises before the disk has the promise",
+            "Promises before the promise is durable",
             "Lamport 2001, §2.2",
         ),
         ("paxos", "AcceptedBeforeDisk") => (
-            "Answers that it accepted before the disk has the value",
+            "Replies Accepted before the value is durable",
             "Lamport 2001, §2.2",
         ),
         ("paxos", "WrongEarly") => (
-            "The proposer counts itself before its own disk",
+            "The proposer counts itself before its own write is durable",
             "Lamport 2001, §2.2",
         ),
         ("paxos", "LearnerMixesBallots") => (
@@ -81,14 +81,14 @@ pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static
             "Lamport 2001, §2.3",
         ),
         ("twophase", "VoteBeforeDisk") => (
-            "Votes yes before the disk has the prepared record",
+            "Votes yes before the prepare record is durable",
             "Mohan 1986, §2",
         ),
         ("twophase", "CommitBeforeDisk") => {
-            ("Sends the commit before the disk has it", "Mohan 1986, §2")
+            ("Sends the commit before it is durable", "Mohan 1986, §2")
         }
         ("twophase", "WrongEarly") => (
-            "Tells the client of a commit that is not on disk",
+            "Reports a commit to the client before it is durable",
             "Mohan 1986, §2",
         ),
         ("twophase", "ForgetsEarly") => (
@@ -96,19 +96,17 @@ pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static
             "Mohan 1986, §3",
         ),
         ("twophase", "InDoubtTimesOut") => {
-            ("A participant in doubt aborts after a while", "Gray 1978")
+            ("An in-doubt participant aborts on a timeout", "Gray 1978")
         }
         ("twophase", "SilenceIsConsent") => ("A missing vote counts as yes", "Gray 1978"),
-        ("threephase", "VoteBeforeDisk") => {
-            ("Votes yes before the disk has the vote", "Skeen 1981")
-        }
+        ("threephase", "VoteBeforeDisk") => ("Votes yes before the vote is durable", "Skeen 1981"),
         ("threephase", "UnloggedPreCommit") => (
-            "Acknowledges a pre-commit before the disk has it",
+            "Acknowledges a pre-commit before it is durable",
             "Skeen 1981",
         ),
         ("threephase", "SilenceIsConsent") => ("A missing vote counts as yes", "Skeen 1981"),
         ("threephase", "ReportsBeforeElected") => (
-            "Reports to an election that it does not store",
+            "Reports its state without persisting the election",
             "Keidar and Dolev 1998",
         ),
         _ => return None,
@@ -132,7 +130,7 @@ pub(crate) fn property(algorithm: &str, name: &str) -> (&'static str, &'static s
             "Ongaro 2014, figure 3.2",
         ),
         ("raft", "log matching") => (
-            "Logs that agree in one entry agree before it",
+            "Logs that share an entry are identical up to it",
             "Ongaro 2014, §3.5, figure 3.2",
         ),
         ("raft", "leader completeness") => (
@@ -143,7 +141,7 @@ pub(crate) fn property(algorithm: &str, name: &str) -> (&'static str, &'static s
             "No two nodes apply different entries at one index",
             "Ongaro 2014, §3.6.3, figure 3.2",
         ),
-        ("raft", "one vote a term") => ("A node votes once in a term", "Ongaro 2014, §3.4"),
+        ("raft", "one vote a term") => ("A node votes at most once per term", "Ongaro 2014, §3.4"),
         ("raft", "committed on a quorum's disks") => (
             "A committed entry is on the disks of a majority",
             "Ongaro 2014, §3.8",
@@ -153,26 +151,26 @@ pub(crate) fn property(algorithm: &str, name: &str) -> (&'static str, &'static s
         }
         ("paxos", "validity") => ("Only a proposed value is chosen", "Lamport 2001, §2.1"),
         ("paxos" | "multipaxos", _) => (
-            "One of the rules that agreement rests on",
+            "One of the invariants that imply agreement",
             "Lamport 2001, §2.2",
         ),
         (_, "ac1_agreement") => (
-            "All that decide decide alike",
+            "All nodes that decide reach the same decision",
             "Bernstein, Hadzilacos, Goodman 1987, §7.3 (AC1)",
         ),
         (_, "ac2_stability") => (
-            "Nobody takes a decision back",
+            "No node reverses its decision",
             "Bernstein, Hadzilacos, Goodman 1987, §7.3 (AC2)",
         ),
         (_, "ac3_validity") => (
-            "A commit has a yes of everybody",
+            "A commit requires a yes vote from every participant",
             "Bernstein, Hadzilacos, Goodman 1987, §7.3 (AC3)",
         ),
         ("twophase", _) => (
-            "What is said is on disk before it is said",
+            "State is durable before a message reveals it",
             "Mohan 1986, §2",
         ),
-        ("threephase", _) => ("What is said is on disk before it is said", "Skeen 1981"),
+        ("threephase", _) => ("State is durable before a message reveals it", "Skeen 1981"),
         _ => ("", ""),
     }
 }

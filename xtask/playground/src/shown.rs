@@ -12,7 +12,7 @@ use consensus_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a node has reported to its application and its protocol does not keep.
+/// State that a node has reported to its application, and that its protocol does not keep.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Told {
     /// Instances whose value the node knows as chosen.
@@ -32,7 +32,7 @@ pub(crate) trait Shown: Algorithm<Options: 'static> + 'static {
     /// Names of its planted bugs.
     fn bugs() -> Vec<String>;
 
-    /// Switches one on.
+    /// Enables a planted bug.
     fn plant(options: &mut Self::Options, bug: &str) -> Result<(), String>;
 
     /// What is on a node's disk: its log, of which entries up to `decided` are decided, or its transactions.
@@ -53,7 +53,7 @@ macro_rules! bugs {
             let bug = known.clone().find(|bug| format!("{bug:?}") == name);
             options.fault = Some(bug.ok_or_else(|| {
                 format!(
-                    "`{name}` is no planted bug; there are {}",
+                    "`{name}` is not a planted bug; choose from {}",
                     Self::bugs().join(", ")
                 )
             })?);

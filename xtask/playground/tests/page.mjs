@@ -73,7 +73,7 @@ await check("every story is told to its end", async (browser) => {
     }
     assert.equal(captions.size, count, `${story}: each chapter has its caption`);
     const verdict = await browser.ask(`!document.getElementById("verdict").hidden && document.getElementById("verdict").textContent`);
-    if (story.includes("divides")) assert.match(verdict, /decide alike.*AC1/);
+    if (story.includes("divides")) assert.match(verdict, /same decision.*AC1/);
     else assert.equal(verdict, false, story);
     console.log(`    ${story}: ${count} chapters`);
   }
@@ -207,7 +207,7 @@ await check("a story's own algorithm can be broken, and looking at its bugs chan
   assert.equal(await browser.ask(`document.getElementById("verdict").hidden`), true);
   // A script that cannot be played says why.
   await browser.ask(`open(["raft"], ["nodes 3 planted=Nothing"]); show()`);
-  assert.match(await browser.ask(`document.getElementById("verdict").textContent`), /^Line 1: `Nothing` is no planted bug/);
+  assert.match(await browser.ask(`document.getElementById("verdict").textContent`), /^Line 1: `Nothing` is not a planted bug/);
 });
 
 await check("a link opens its run and its story, and a damaged one says so", async (browser) => {

@@ -1,11 +1,12 @@
-//! Atomicity check: whether every transfer was carried out at all of its nodes or at none. It compares the
-//! nodes' accounts after the clients have ended.
+//! Atomicity check: verifies that every transfer was applied at all of its nodes or at none, by
+//! comparing the nodes' accounts after the clients have finished.
 //!
-//! Every transfer of the load changes one account at every node: by one at the other nodes, and by the sum of
-//! these at node 1. So the balance of an account shows how many transfers a node has carried out on it. A
-//! node that is in doubt about a transfer may lack that one, and no other.
+//! Every transfer changes one account on every node: node 1 pays one unit to each of the others. An
+//! account's balance therefore shows how many transfers a node has applied to it. A node may lack
+//! only the transfers about which it is in doubt.
 //!
-//! While a node is down or cut off, others may have to stay in doubt. Once all work again, every transaction has to end.
+//! While a node is down or partitioned, others may have to stay in doubt. Once all are healthy,
+//! every transaction must be resolved.
 
 use super::{fault::Schedule, load::Transfers, nodes::Nodes, plan::Plan};
 use crate::algorithms::Catalogue;
@@ -23,42 +24,42 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// How long participants may take to end transactions that are in doubt, where some of them perhaps cannot.
+/// How long to wait for in-doubt transactions if a fault may keep them from being resolved.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The same where they can. They ask each other several times a second, so that this is enough on a machine that other
-/// programs keep busy.
-const ENDS_WITHIN: Duration = Duration::from_secs(30);
-/// Time limit for one answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// The account of the probes that check whether the cluster serves. It is not counted.
+/// How long to wait if no fault does. Participants query each other several times per second, so
+/// this is enough even on a busy machine.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for one response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The account used by availability probes. It is not audited.
 const PROBES: u64 = u64::MAX;
 
-/// What one node holds.
+/// One node's account balances, in transfers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holdings {
     node: u16,
-    /// For each account, how many transfers were carried out, and how many are in doubt.
+    /// For each account, the number of applied and of in-doubt transfers.
     transfers: BTreeMap<u64, (i64, i64)>,
     prepared: usize,
 }
 
-/// What the participants said in the end.
+/// The participants' final responses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Audit {
     holdings: Vec<Holdings>,
-    /// Participants that run and gave no answer.
+    /// Running participants that did not respond.
     silent: Vec<NodeId>,
-    /// How long transactions had to end, if nothing kept them from it.
+    /// The time that transactions were given to finish. `None` if a fault may have blocked them.
     had: Option<Duration>,
 }
 
 impl Audit {
-    fn is_at_rest(&self) -> bool {
+    fn is_settled(&self) -> bool {
         let mut holdings = self.holdings.iter();
         self.silent.is_empty() && holdings.all(|holdings| holdings.prepared == 0)
     }
 
-    /// A warning when of `nodes` participants only one was left to ask.
+    /// A warning if only one of `nodes` participants was left to query.
     pub(super) fn uncompared(&self, nodes: u16) -> Option<String> {
         match &self.holdings[..] {
             [only] if nodes > 1 && self.silent.is_empty() => Some(format!(
@@ -71,10 +72,11 @@ impl Audit {
     }
 }
 
-/// Asks each participant that is up. Repeats this while one is silent or has transactions in doubt, until the time limit.
+/// Queries every running participant. Repeats until all respond and none is in doubt, or until the
+/// timeout.
 pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
     let has_all = nodes.alive().len() >= usize::from(plan.processes());
-    let had = (has_all && !outlasts(&plan.faults)).then(|| ENDS_WITHIN + nodes.slack());
+    let had = (has_all && !outlasts(&plan.faults)).then(|| RESOLVE_TIMEOUT + nodes.slack());
     let until = Instant::now() + had.unwrap_or(TIMEOUT + nodes.slack());
     loop {
         let mut audit = Audit {
@@ -87,14 +89,14 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
                 None => audit.silent.push(node),
             }
         }
-        if audit.is_at_rest() || Instant::now() >= until {
+        if audit.is_settled() || Instant::now() >= until {
             return audit;
         }
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Whether a fault still keeps nodes that run from working together after the run.
+/// Whether a fault that impairs communication between nodes is still active after the run.
 pub(super) fn outlasts(faults: &Schedule) -> bool {
     let mut lasting = faults.faults.iter().filter(|spec| spec.lasting.is_none());
     lasting.any(|spec| {
@@ -105,8 +107,9 @@ pub(super) fn outlasts(faults: &Schedule) -> bool {
     })
 }
 
-/// Whether a cluster of `nodes` nodes, of which `running` run after the faults, has to serve: they are as many as its algorithm
-/// needs of so many members, and nothing keeps them apart. That it did not serve before is no excuse.
+/// Whether a cluster with `nodes` initial members must be available after the faults: `running`
+/// reaches the number that the algorithm needs, and no fault separates the nodes. Earlier
+/// unavailability is no excuse.
 pub(super) fn can_serve(
     faults: &Schedule,
     nodes: u16,
@@ -124,10 +127,11 @@ pub(super) fn can_serve(
     running >= needed && !outlasts(faults)
 }
 
-/// How many of so many members have to run, so that everything that was written can be read.
+/// How many of `members` nodes must be running for all written data to be readable.
 pub(super) fn needed(plan: &Plan, catalogue: Catalogue, members: u16) -> usize {
     match plan.shards {
-        // Each shard is a replicated log. Transactions over them do not need every node, as those between nodes do.
+        // Each shard is a replicated log, so unlike transactions between nodes, a majority is
+        // enough.
         Some(_) => majority(members.into()),
         None => catalogue.needed(&plan.name, &plan.options, members),
     }
@@ -137,7 +141,7 @@ async fn ask(nodes: &Nodes, node: NodeId) -> Option<Holdings> {
     let client = nodes.client().ok()?;
     let id = ClientId(rand::random());
     let body = body(&Operation::Audit {});
-    let call = client.call_at(node, id, Sequence(1), body, ANSWER_WITHIN);
+    let call = client.call_at(node, id, Sequence(1), body, RESPONSE_TIMEOUT);
     let Ok(Answer::Done(result)) = call.await else {
         return None;
     };
@@ -178,7 +182,7 @@ impl Holdings {
         for (account, (done, open)) in &mut self.transfers {
             if *done % each != 0 {
                 return Err(format!(
-                    "account {account} of node {} holds {done}, which is no number of transfers of {each}",
+                    "account {account} of node {} holds {done}, which is not a multiple of {each}",
                     self.node
                 ));
             }
@@ -207,7 +211,7 @@ pub(super) fn judge(nodes: u16, told: &Transfers, audit: Audit) -> CheckReport {
     }
 }
 
-/// Transactions that do not end, or nodes of which nothing is known.
+/// Reports transactions that stay in doubt, or nodes that did not respond.
 fn unfinished(audit: &Audit) -> Option<String> {
     let Audit {
         holdings,
@@ -227,7 +231,7 @@ fn unfinished(audit: &Audit) -> Option<String> {
     let stuck = holdings.iter().find(|holdings| holdings.prepared > 0)?;
     had.map(|had| {
         format!(
-            "{} transactions are still prepared at node {}, {} s after the load, although every node works",
+            "{} transactions are still prepared at node {}, {} s after the load, although every node is healthy",
             stuck.prepared,
             stuck.node,
             had.as_secs()
@@ -243,8 +247,9 @@ fn contradiction(nodes: u16, told: &Transfers, holdings: Vec<Holdings>) -> Resul
     for holdings in &all {
         let node = holdings.node;
         let accounts = told.accounts.keys().chain(holdings.transfers.keys());
-        // For each account: a transfer of unknown outcome on another one must neither make up for one that is lost, nor
-        // excuse one that was committed although its client was told of an abort.
+        // Check each account separately. Otherwise a transfer with an unknown outcome on another
+        // account could hide a lost transfer, or one that committed although its client was told of
+        // an abort.
         for account in accounts.collect::<BTreeSet<_>>() {
             let (least, unknown) = told.accounts.get(account).copied().unwrap_or_default();
             let (done, open) = holdings.of(*account);
@@ -291,7 +296,7 @@ mod tests {
     use crate::{cluster::plan::plans, flags::ClusterFlags};
     use bench::algorithms::Shipped;
 
-    /// A node of two that has carried out `done` transfers on account 7, with `open` in doubt.
+    /// One of two nodes, with `done` applied and `open` in-doubt transfers on account 7.
     fn holds(node: u16, done: i64, open: usize) -> Holdings {
         let sign = if node == 1 { -1 } else { 1 };
         let update = |delta| Update {
@@ -316,7 +321,7 @@ mod tests {
         told_of(&[(7, (done, open))])
     }
 
-    /// The same for each account.
+    /// Like [`told`], for several accounts.
     fn told_of(accounts: &[(u64, (u64, u64))]) -> Transfers {
         let outcomes = accounts.iter().map(|(_, outcomes)| outcomes);
         Transfers {
@@ -341,7 +346,7 @@ mod tests {
         assert!(!is_atomic(0, 0, &[]), "nobody was asked");
     }
 
-    /// A client gave up a transfer on account 8. Both nodes hold `on_7` and `on_8` transfers.
+    /// A client timed out on a transfer on account 8. Both nodes hold `on_7` and `on_8` transfers.
     fn is_atomic_beside_an_unknown_one(on_7: i64, on_8: i64) -> bool {
         let holds = |node| {
             let mut holdings = holds(node, on_7, 0);
@@ -362,7 +367,7 @@ mod tests {
         assert!(!is_atomic_beside_an_unknown_one(3, 1));
     }
 
-    /// Its client was told of an abort, or it was carried out twice.
+    /// The extra transfer was reported as aborted, or applied twice.
     #[test]
     fn an_unknown_transfer_does_not_excuse_one_too_many_on_another_account() {
         assert!(is_atomic_beside_an_unknown_one(4, 0));
@@ -375,7 +380,7 @@ mod tests {
         assert!(!check.ok, "no client has used account 7");
     }
 
-    /// Nothing contradicts itself, and yet one of the accounts is locked for ever.
+    /// The accounts are consistent, but one stays locked forever.
     #[test]
     fn transactions_that_never_end_are_broken_only_where_they_can_end() {
         let mut audit = Audit {
@@ -385,7 +390,7 @@ mod tests {
         };
         let told = told(3, 1);
         assert!(judge(2, &told, audit.clone()).ok);
-        audit.had = Some(ENDS_WITHIN);
+        audit.had = Some(RESOLVE_TIMEOUT);
         let check = judge(2, &told, audit);
         assert!(!check.ok && check.is_broken(), "{check:?}");
         assert!(
@@ -400,7 +405,7 @@ mod tests {
         let audit = Audit {
             holdings: vec![holds(1, 3, 0)],
             silent: vec![NodeId(2)],
-            had: Some(ENDS_WITHIN),
+            had: Some(RESOLVE_TIMEOUT),
         };
         let check = judge(2, &told(3, 0), audit);
         assert!(!check.ok && !check.is_broken(), "{check:?}");
@@ -440,7 +445,8 @@ mod tests {
         Schedule::new(&faults, 3, Duration::from_secs(9)).expect("it can be injected")
     }
 
-    /// One that never served again after a restart passed, and one that lost its majority with the last fault failed.
+    /// Regression test: a cluster that never recovered from a restart passed, and one that lost its
+    /// majority to the last fault failed.
     #[test]
     fn a_cluster_has_to_serve_while_a_majority_runs_together() {
         for (fault, running, expected) in [
@@ -457,7 +463,7 @@ mod tests {
             let serves = can_serve(&schedule(fault), 3, running, majority);
             assert_eq!(serves, expected, "{fault}, {running} nodes run");
         }
-        // An algorithm of the user's own may need all.
+        // A user's own algorithm may need all nodes.
         assert!(!can_serve(&schedule("kill:1@2s"), 3, 2, usize::from));
     }
 

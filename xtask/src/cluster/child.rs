@@ -1,4 +1,5 @@
-//! One node as a child process: started, connected to its peers, signalled, and never left behind.
+//! One node as a child process: starts it, introduces it to its peers, signals it, and kills it on
+//! drop.
 
 use super::hosts::{Host, open_log, read_line};
 use crate::proc::{self, Usage};
@@ -25,8 +26,8 @@ use tokio::{
 
 /// How much of a node's standard error goes into an error message.
 const TAIL_LINES: usize = 3;
-/// A machine that answers has reported the end of a killed process by then.
-const GONE_WITHIN: Duration = Duration::from_secs(5);
+/// How long to wait for a remote machine to report that a killed process has exited.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The messages of a node to this process.
 type Output = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
@@ -35,7 +36,7 @@ type Output = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
 pub(crate) struct Child {
     node: u16,
     process: tokio::process::Child,
-    /// The other machine on which it runs, if any: then `process` is the connection to it.
+    /// The remote machine on which the node runs, if any. `process` is then the ssh connection.
     host: Option<Arc<Host>>,
     pid: u32,
     stdin: ChildStdin,
@@ -46,8 +47,8 @@ pub(crate) struct Child {
 impl Child {
     /// Starts `program node --config config`, with its standard error in `log`.
     ///
-    /// Called from a thread that outlives the child: the kernel kills the child when the *thread*
-    /// that started it ends (see [`die_with`](crate::supervised::die_with)).
+    /// Must be called from a thread that outlives the child: the kernel kills the child when the
+    /// *thread* that started it exits (see [`die_with`](crate::supervised::die_with)).
     ///
     /// # Errors
     /// When the program cannot be run.
@@ -61,14 +62,15 @@ impl Child {
             .arg("node")
             .arg("--config")
             .arg(config)
-            // In a process group of its own: Ctrl-C reaches only this process, which then ends its children
-            // in order.
+            // Use a separate process group, so that Ctrl-C reaches only this process, which then
+            // shuts its children down.
             .process_group(0)
             .kill_on_drop(true);
         Self::run(node, program, log)
     }
 
-    /// Starts the node of the cluster called `name` on another machine, where its configuration lies.
+    /// Starts a node of the cluster `name` on a remote machine, which already has its
+    /// configuration.
     ///
     /// # Errors
     /// When it cannot be started there.
@@ -120,22 +122,22 @@ impl Child {
     /// Waits until the node reports its address.
     ///
     /// # Errors
-    /// When it ends, or reports nothing for `timeout`; with the end of its standard error.
+    /// If the node exits, or reports nothing within `timeout`. Includes the tail of its standard
+    /// error.
     pub(crate) async fn ready(&mut self, timeout: Duration) -> anyhow::Result<NodeAddress> {
         let line = match time::timeout(timeout, self.stdout.next_line()).await {
             Ok(line) => line?,
             Err(_) => {
-                return Err(
-                    self.complaint(&format!("was not ready within {} s", timeout.as_secs_f32()))
-                );
+                return Err(self
+                    .error_with_log(&format!("was not ready within {} s", timeout.as_secs_f32())));
             }
         };
         let Some(line) = line else {
-            // The end of the output arrives shortly before the process ends.
+            // The output closes shortly before the process exits.
             let status = time::timeout(Duration::from_secs(5), self.process.wait()).await;
             let how = status.ok().and_then(Result::ok);
             let how = how.map_or_else(|| "closed its output".to_owned(), describe);
-            return Err(self.complaint(&how));
+            return Err(self.error_with_log(&how));
         };
         let Ready { ready } = serde_json::from_str(&line)
             .with_context(|| format!("node {} said {line:?}", self.node))?;
@@ -148,30 +150,31 @@ impl Child {
     /// Sends the node the addresses of all nodes.
     ///
     /// # Errors
-    /// When it has ended.
+    /// If the node has exited.
     pub(crate) async fn introduce(&mut self, peers: &[NodeAddress]) -> anyhow::Result<()> {
         let mut line = serde_json::to_string(&Peers {
             peers: peers.to_vec(),
         })?;
         line.push('\n');
         let told = self.stdin.write_all(line.as_bytes()).await;
-        told.map_err(|_| self.complaint("ended before it was told its peers"))
+        told.map_err(|_| self.error_with_log("exited before it received its peers"))
     }
 
-    /// Injects a fault into the node's disk. Returns whether the fault before has not taken effect yet.
+    /// Injects a fault into the node's disk. Returns whether the previous fault was still pending.
     ///
     /// # Errors
-    /// When it has ended, does not answer within `timeout`, or refuses.
+    /// If the node has exited, does not respond within `timeout`, or rejects the command.
     pub(crate) async fn disk(&mut self, command: &str, timeout: Duration) -> anyhow::Result<bool> {
         let mut line = serde_json::to_string(&DiskCommand {
             disk: command.to_owned(),
         })?;
         line.push('\n');
         let told = self.stdin.write_all(line.as_bytes()).await;
-        told.map_err(|_| self.complaint("ended before its disk could be broken"))?;
+        told.map_err(|_| self.error_with_log("exited before the disk fault could be injected"))?;
         let answer = time::timeout(timeout, self.stdout.next_line()).await;
-        let answer = answer.map_err(|_| self.complaint("did not answer about its disk"))??;
-        // A disk fault that ends the process may do so before the answer is sent.
+        let answer =
+            answer.map_err(|_| self.error_with_log("did not respond to a disk command"))??;
+        // A disk fault may kill the process before it responds.
         let Some(answer) = answer else {
             return Ok(false);
         };
@@ -182,12 +185,12 @@ impl Child {
         }
     }
 
-    /// Its process id on this machine; none on another.
+    /// The process ID, if the node runs on this machine.
     pub(crate) fn pid(&self) -> Option<u32> {
         self.host.is_none().then_some(self.pid)
     }
 
-    /// What the process has used so far.
+    /// The process's resource usage so far.
     ///
     /// # Errors
     /// When it is gone.
@@ -201,7 +204,7 @@ impl Child {
     /// Sends a signal to it and to its child processes.
     ///
     /// # Errors
-    /// When it has ended.
+    /// If the process has exited.
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         if let Some(host) = &self.host {
             return host.signal(signal, self.pid);
@@ -214,58 +217,58 @@ impl Child {
             .with_context(|| format!("signalling node {} (process {})", self.node, self.pid))
     }
 
-    /// How it ended, if it has.
+    /// Describes how the process exited, if it has.
     pub(crate) fn ended(&mut self) -> Option<String> {
         self.process.try_wait().ok().flatten().map(describe)
     }
 
     /// Kills it, and waits until it is gone.
     pub(crate) async fn kill(&mut self) {
-        // It may have ended by itself; either way it is gone afterwards.
+        // Ignore the error: the process may have exited already.
         let _ = self.signal(Signal::KILL);
         if self.host.is_some()
-            && time::timeout(GONE_WITHIN, self.process.wait())
+            && time::timeout(KILL_TIMEOUT, self.process.wait())
                 .await
                 .is_err()
         {
-            // The machine does not answer; the processes there end with the connection.
+            // The machine is not responding. Its processes exit when the connection closes.
             let _ = self.process.start_kill();
         }
         let _ = self.process.wait().await;
     }
 
-    /// Asks it to drain and end; kills it after `timeout`.
+    /// Requests a graceful shutdown, and kills the process after `timeout`.
     ///
     /// # Errors
-    /// When it had to be killed, or ended with a status other than zero.
+    /// If it had to be killed, or exited with a non-zero status.
     pub(crate) async fn stop(&mut self, timeout: Duration) -> anyhow::Result<()> {
         // A stopped process acts on SIGTERM only when it is continued.
         let _ = self.signal(Signal::TERM);
         let _ = self.signal(Signal::CONT);
         match time::timeout(timeout, self.process.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(self.complaint(&describe(status))),
-            Ok(Err(error)) => Err(error).context("waiting for a node to end"),
+            Ok(Ok(status)) => Err(self.error_with_log(&describe(status))),
+            Ok(Err(error)) => Err(error).context("waiting for a node to exit"),
             Err(_) => {
                 self.kill().await;
-                Err(self.complaint(&format!(
-                    "did not end within {} s of SIGTERM",
+                Err(self.error_with_log(&format!(
+                    "did not exit within {} s of SIGTERM",
                     timeout.as_secs_f32()
                 )))
             }
         }
     }
 
-    /// An error about this node, with the end of its standard error.
-    pub(crate) fn complaint(&self, what: &str) -> anyhow::Error {
-        match self.last_words() {
+    /// An error about this node, with the tail of its standard error.
+    pub(crate) fn error_with_log(&self, what: &str) -> anyhow::Error {
+        match self.stderr_tail() {
             None => anyhow!("node {} {what}", self.node),
             Some(words) => anyhow!("node {} {what}; it said: {words}", self.node),
         }
     }
 
-    /// The end of what it wrote to standard error.
-    pub(crate) fn last_words(&self) -> Option<String> {
+    /// The last lines of the node's standard error.
+    pub(crate) fn stderr_tail(&self) -> Option<String> {
         let log = fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<_> = log.lines().collect();
@@ -305,27 +308,27 @@ mod tests {
 
     /// A replacement for the node's program.
     struct Script {
-        folder: PathBuf,
+        directory: PathBuf,
     }
 
     impl Script {
         fn new(name: &str, body: &str) -> Self {
-            let folder =
+            let directory =
                 std::env::temp_dir().join(format!("xtask-child-{}-{name}", std::process::id()));
-            fs::create_dir_all(&folder).expect("a folder");
-            let file = folder.join("program");
+            fs::create_dir_all(&directory).expect("a folder");
+            let file = directory.join("program");
             fs::write(&file, format!("#!/bin/sh\n{body}\n")).expect("a script");
             fs::set_permissions(&file, fs::Permissions::from_mode(0o700)).expect("it is ours");
-            Self { folder }
+            Self { directory }
         }
 
         fn start(&self) -> Child {
             loop {
                 let started = Child::start(
                     2,
-                    Command::new(self.folder.join("program")),
+                    Command::new(self.directory.join("program")),
                     Path::new("none"),
-                    &self.folder.join("log"),
+                    &self.directory.join("log"),
                 );
                 match started {
                     // Another test forked while this file was being written, and has not called exec
@@ -350,7 +353,7 @@ mod tests {
 
     impl Drop for Script {
         fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.folder);
+            let _ = fs::remove_dir_all(&self.directory);
         }
     }
 
@@ -401,7 +404,7 @@ mod tests {
             Some("heard")
         );
         child.stop(TIMEOUT).await.expect("it ends well");
-        let log = fs::read_to_string(script.folder.join("log")).expect("it wrote");
+        let log = fs::read_to_string(script.directory.join("log")).expect("it wrote");
         // The shell may add that its own child was terminated.
         assert_eq!(
             log.lines().next(),
@@ -427,7 +430,7 @@ mod tests {
         child.ready(TIMEOUT).await.expect("it is ready");
         let pid = child.pid().expect("it runs here");
         drop(child);
-        // The process is gone, or a zombie until the runtime has collected it. In both cases it no longer runs.
+        // The process is gone, or is a zombie until the runtime reaps it.
         let gone = async {
             while fs::read_to_string(format!("/proc/{pid}/stat"))
                 .is_ok_and(|stat| !stat.contains(") Z "))

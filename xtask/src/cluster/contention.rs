@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A livelock wastes at least so many attempts for each operation that completes.
+/// A livelock wastes at least this many attempts per completed operation.
 const LIVELOCK_RETRIES: u64 = 10;
 
 /// The progress of a run within its measured time.
@@ -25,9 +25,9 @@ impl Contention {
 
     /// Describes the livelock, if there was one in a run without faults.
     ///
-    /// Retries alone are no livelock: with one hot key most transactions abort while another one
-    /// commits. A stall alone is none either: nodes may wait for a slow disk. A livelock needs both,
-    /// with a stall of at least half the clients' `timeout`, or half the `measured` time.
+    /// Retries alone are not a livelock: with one hot key most transactions abort while another
+    /// commits. Nor is a stall alone: nodes may be waiting for a slow disk. A livelock needs both,
+    /// with a stall of at least half the clients' `timeout` or half the `measured` time.
     pub(super) fn livelock(&self, measured: Duration, timeout: Duration) -> Option<String> {
         let retries = self.retries?;
         let is_busy = retries >= LIVELOCK_RETRIES * self.completed.max(1);

@@ -12,27 +12,27 @@ pub(crate) type Counters = BTreeMap<String, u64>;
 /// All counters of nodes and kernel at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Costs {
-    /// For each node. Counters of an earlier process are included.
+    /// Counters per node, including those of its earlier processes.
     pub(crate) nodes: BTreeMap<u16, Counters>,
     /// Summed over all processes.
     pub(crate) usage: Usage,
-    /// What these sums lack.
+    /// The data that is missing from these sums.
     pub(crate) missing: Missing,
 }
 
-/// Processes that did not say what they have counted or used, while they ran or before they ended.
+/// The kinds of data that at least one process failed to report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Missing {
-    /// Counters of at least one.
+    /// Node counters.
     pub(crate) counters: bool,
-    /// Resources of at least one.
+    /// Resource usage.
     pub(crate) usage: bool,
-    /// The peak memory of at least one.
+    /// Peak memory.
     pub(crate) memory: bool,
 }
 
 impl Costs {
-    /// Adds the counters of a process; none when it did not tell them.
+    /// Adds a process's counters; `None` if it did not report them.
     pub(crate) fn count(&mut self, node: NodeId, counters: Option<Counters>) {
         self.missing.counters |= counters.is_none();
         let sum = self.nodes.entry(node.0).or_default();
@@ -41,8 +41,8 @@ impl Costs {
         }
     }
 
-    /// Adds what a process has used; none when the system did not tell it.
-    pub(crate) fn use_up(&mut self, usage: Option<Usage>) {
+    /// Adds a process's resource usage; `None` if the kernel did not report it.
+    pub(crate) fn add_usage(&mut self, usage: Option<Usage>) {
         self.missing.usage |= usage.is_none();
         let usage = usage.unwrap_or_default();
         self.missing.memory |= usage.rss_bytes_max.is_none();
@@ -50,8 +50,8 @@ impl Costs {
         self.usage.rss_bytes_max = self.usage.rss_bytes_max.max(usage.rss_bytes_max);
     }
 
-    /// Whether both have the counters of the same nodes. A node may have joined since `older`, but none is gone:
-    /// counters outlive their process.
+    /// Whether both samples are complete and comparable. A node may have joined since `older`, but
+    /// none may be missing, because counters outlive their process.
     fn is_complete(&self, older: &Self) -> bool {
         let gone = older
             .nodes
@@ -79,7 +79,7 @@ impl Costs {
 
     /// The cost of each of `operations` since `older`.
     pub(crate) fn per_operation(&self, older: &Self, operations: u64) -> PerOperation {
-        // Operations of all nodes must not be divided by the costs of some.
+        // Do not divide a subset of the nodes' costs by all operations.
         if operations == 0 || !self.is_complete(older) {
             return PerOperation::default();
         }
@@ -92,7 +92,8 @@ impl Costs {
             // No node answered: the cost is unknown, not zero.
             return PerOperation::default();
         }
-        // A process that worked has used some time; zero means that the kernel does not report it.
+        // A process that did work has used CPU time, so zero means that the kernel does not report
+        // it.
         let cpu = self.usage.cpu.saturating_sub(older.usage.cpu);
         let cpu_us = match cpu.is_zero() || self.missing.usage || older.missing.usage {
             true => f64::NAN,
@@ -106,10 +107,10 @@ impl Costs {
         }
     }
 
-    /// Mean time of an operation in each stage since `older`, at the node that answered most.
+    /// Mean time per operation in each stage since `older`, on the node that served the most.
     pub(crate) fn stages(&self, older: &Self) -> Stages {
         if !self.is_complete(older) {
-            // The node that answered most may not have told, or its warm-up would count too.
+            // The busiest node may be missing, or its counters would include the warm-up.
             return Stages::default();
         }
         let of_node = |(node, counters): (&u16, &Counters)| -> Counters {
@@ -126,11 +127,11 @@ impl Costs {
 }
 
 impl Nodes {
-    /// The counters of nodes and kernel, those of processes that have ended included.
+    /// The node and kernel counters, including those of processes that have exited.
     pub(crate) async fn costs(&self) -> Costs {
         let mut costs = self.retired().clone();
         for node in self.alive() {
-            costs.use_up(self.usage(node).await);
+            costs.add_usage(self.usage(node).await);
             costs.count(node, self.counters(node).await);
         }
         costs
@@ -163,7 +164,8 @@ fn stages(counted: &Counters) -> Stages {
     Stages {
         queue,
         sync,
-        // An operation may be answered before this node's own disk has it: then the rest says nothing about the network.
+        // An operation can commit before this node's own sync finishes. The remainder is then not
+        // network time.
         network: if rest < 0.0 { f64::NAN } else { rest },
         apply,
     }
@@ -218,7 +220,7 @@ mod tests {
         let both = costs(&[(1, &[("messages", 10)]), (2, &[("messages", 5)])], 100);
         let one = costs(&[(2, &[("messages", 25)])], 120);
         assert_eq!(one.per_operation(&both, 10), PerOperation::default());
-        // The counters of node 1 since its start are none since the first look.
+        // Without a first sample, node 1's totals are not the increase during the run.
         let mut before = one.clone();
         before.count(NodeId(1), None);
         let after = costs(&[(1, &[("messages", 90)]), (2, &[("messages", 45)])], 140);
@@ -226,7 +228,7 @@ mod tests {
         // But a node may join.
         assert_eq!(after.per_operation(&one, 10).messages, 11.0);
         let mut unused = after.clone();
-        unused.use_up(None);
+        unused.add_usage(None);
         let each = unused.per_operation(&one, 10);
         assert!(each.cpu_us.is_nan() && each.messages == 11.0);
     }
@@ -278,7 +280,7 @@ mod tests {
         let mut costs = Costs::default();
         for rss_bytes_max in [None, Some(7)] {
             let cpu = Duration::from_secs(1);
-            costs.use_up(Some(Usage { cpu, rss_bytes_max }));
+            costs.add_usage(Some(Usage { cpu, rss_bytes_max }));
         }
         assert!(costs.missing.memory && !costs.missing.usage);
     }

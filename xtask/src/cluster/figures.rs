@@ -15,10 +15,10 @@ use bench::{
 use consensus_core::Contract;
 
 /// Observations of a run besides its clients' records.
-pub(super) struct Seen {
+pub(super) struct Observations {
     /// The contract of the nodes.
     pub(super) contract: Contract,
-    /// The most common reason with which nodes refused operations.
+    /// The most common reason for which nodes rejected operations.
     pub(super) refused: Option<String>,
     /// Faults that were configured and never took effect.
     pub(super) missed: Vec<String>,
@@ -28,13 +28,13 @@ pub(super) struct Seen {
     pub(super) faults: Vec<json::FaultReport>,
     /// Election rounds while measuring, in a run without faults; none where they are unknown.
     pub(super) elections: Option<u64>,
-    /// A warning that the leader was not where it is in other runs.
+    /// A warning if the leader was not on the same node as in other runs.
     pub(super) misplaced: Option<String>,
     /// How many cores the nodes used together once they were idle.
     pub(super) idle_cores: Option<f64>,
 }
 
-impl Seen {
+impl Observations {
     /// Reasons why the run does not measure what was asked for.
     fn unmeasured(
         &self,
@@ -56,7 +56,7 @@ impl Seen {
         }
         if records.found_nothing() > 0 {
             reasons.push(format!(
-                "empty reads: {} of {} operations found no value, which is no read of {} bytes",
+                "empty reads: {} of {} operations found no value, so they did not read {} bytes",
                 records.found_nothing(),
                 counts.done,
                 plan.workload.payload
@@ -70,7 +70,7 @@ impl Seen {
                 None => nothing,
             });
         } else if plan.rate.is_some() && plan.faults.faults.is_empty() {
-            // After a fault clients give up operations because service is away.
+            // With faults, timeouts are explained by the outage.
             reasons.extend(overloaded(counts));
         }
         reasons
@@ -81,7 +81,7 @@ impl Seen {
 pub(super) fn figures(
     plan: &Plan,
     records: &ClientRecords,
-    seen: Seen,
+    seen: Observations,
     before: &Costs,
     after: &Costs,
 ) -> json::Run {
@@ -89,9 +89,9 @@ pub(super) fn figures(
     let seconds = plan.window.measured.as_secs_f64();
     let mut evidence = Evidence::of(&measured, plan.clients, plan.rate);
     let missed = plan.rate.and_then(|_| missed_rate(&measured, seconds));
-    // After a fault operations pile up because service is away.
-    let is_sound = plan.faults.faults.is_empty();
-    evidence.rate = missed.filter(|_| is_sound);
+    // With faults, operations pile up during the outage.
+    let is_fault_free = plan.faults.faults.is_empty();
+    evidence.rate = missed.filter(|_| is_fault_free);
     let counts = measured.counts;
     // Nodes on other machines do not share the cores of this one.
     evidence.load = plan
@@ -112,7 +112,7 @@ pub(super) fn figures(
         longest_stall: records.breakdown().longest_stall(),
     };
     let livelock = contention.livelock(plan.window.measured, plan.window.timeout);
-    let livelock = livelock.filter(|_| is_sound);
+    let livelock = livelock.filter(|_| is_fault_free);
     for reason in seen.unmeasured(plan, records, &counts, livelock.is_some()) {
         verdict.refuse(reason);
     }
@@ -142,7 +142,7 @@ pub(super) fn figures(
             "elections: {rounds} while measuring, although no fault was injected; a leader was too slow for its election timeout{}",
             if plan.groups > 1 { ", or leadership went to the preferred node" } else { "" }
         )),
-        None if is_sound && elects(plan, seen.contract) => verdict.reasons.push(
+        None if is_fault_free && elects(plan, seen.contract) => verdict.reasons.push(
             "elections: not counted, of shards and of more than 100 groups; outages of leaders may be part of the figures".to_owned(),
         ),
         None => {}
@@ -152,30 +152,30 @@ pub(super) fn figures(
         failed: 0,
         ..counts
     };
-    if is_sound && plan.rate.is_none() && counts.done > 0 && overloaded(&timed_out).is_some() {
+    if is_fault_free && plan.rate.is_none() && counts.done > 0 && overloaded(&timed_out).is_some() {
         verdict.reasons.push(format!(
-            "timed out: {} operations beside {} that were done. Nodes go on with them, so the rate may be higher with a longer --timeout",
+            "timed out: {} operations beside {} that completed. Nodes keep processing them, so the rate may be higher with a longer --timeout",
             counts.timeouts,
             counts.done
         ));
     }
-    if let Some((asked, reached)) = missed.filter(|_| !is_sound) {
+    if let Some((asked, reached)) = missed.filter(|_| !is_fault_free) {
         verdict.reasons.push(format!(
-            "rate: {reached:.0} of {asked:.0} operations a second came to an end: because of the faults, or of an overloaded system"
+            "rate: {reached:.0} of {asked:.0} operations per second finished, because of the faults or an overloaded system"
         ));
     }
     if let Some(poll) = plan.idle_poll {
         verdict.reasons.push(format!(
-            "polling: each node stays awake for {poll:?} after a command, which counts as processor time"
+            "polling: each node stays awake for {poll:?} after a command, which counts as CPU time"
         ));
     }
     if plan.apply_apart {
-        let note = "apart: nodes carry out commands on another task than that of the protocol";
+        let note = "apart: nodes apply commands on a separate task";
         verdict.reasons.push(note.into());
     }
     if let Some(delay) = plan.commit_delay {
         verdict.reasons.push(format!(
-            "delayed: operations wait {delay:?} for those of other clients, to share their costs"
+            "delayed: operations wait {delay:?} to be batched with those of other clients"
         ));
     }
     let mut run = json::Run {
@@ -191,7 +191,7 @@ pub(super) fn figures(
         stages_us: after.stages(before),
         histogram: measured.histogram,
         per_operation: after.per_operation(before, ended),
-        // Zero is unknown: the process that did not tell may have been the largest.
+        // Zero means unknown: the process that did not report may have been the largest.
         rss_bytes_max: match after.missing.memory {
             true => 0,
             false => after.usage.rss_bytes_max.unwrap_or(0),
@@ -245,11 +245,11 @@ fn elects(plan: &Plan, contract: Contract) -> bool {
         || plan.coordinator == flags::Coordinator::Replicated
 }
 
-/// Adds the planned moments to the faults of a run, by which they are found in other runs. A fault that waits for the one
-/// before strikes later.
+/// Adds each fault's scheduled time, by which it is matched across runs. The actual time is later
+/// if the fault had to wait for the previous one.
 fn planned(plan: &Plan, mut faults: Vec<json::FaultReport>) -> Vec<json::FaultReport> {
     let planned = plan.faults.reports();
-    // All faults of a run that came to an end have begun, and both lists are in the order in which they were given.
+    // In a completed run all faults have begun, and both lists are in command-line order.
     if planned.len() == faults.len() {
         for (fault, planned) in faults.iter_mut().zip(planned) {
             fault.set_planned_s(planned.at_s);
@@ -258,9 +258,9 @@ fn planned(plan: &Plan, mut faults: Vec<json::FaultReport>) -> Vec<json::FaultRe
     faults
 }
 
-/// The report of a run that did not come to an end. Without it the other runs would be ranked as if this one had not
-/// been asked for.
-pub(super) fn broken_off(plan: &Plan, contract: Contract, why: &str) -> json::Run {
+/// The report of an aborted run. Without it the other runs would be ranked as if this one had never
+/// been requested.
+pub(super) fn aborted_run(plan: &Plan, contract: Contract, why: &str) -> json::Run {
     let verdict = json::Verdict {
         valid: false,
         reasons: vec![format!("broke off: {why}")],
@@ -270,7 +270,7 @@ pub(super) fn broken_off(plan: &Plan, contract: Contract, why: &str) -> json::Ru
     run
 }
 
-/// The settings of a run.
+/// A report with only the settings of a run.
 fn without_figures(plan: &Plan, contract: Contract, verdict: json::Verdict) -> json::Run {
     json::Run {
         algorithm: plan.name.clone(),
@@ -339,7 +339,7 @@ mod tests {
         plans.remove(0)
     }
 
-    /// A run at 1,000 operations a second, of which one in four is done.
+    /// A run at 1,000 operations per second, of which one in four completes.
     fn overloaded_run(plan: &Plan, elections: impl Into<Option<u64>>) -> json::Run {
         let operations = (0..1_000).map(|ms| match ms % 4 {
             0 => (ms, Outcome::Done, 999),
@@ -348,7 +348,8 @@ mod tests {
         run_of(plan, operations, elections)
     }
 
-    /// With values of 1 MiB a cluster did 3 operations a second, and 37 when its clients waited longer. Nothing said why.
+    /// Regression test: with 1 MiB values a cluster did 3 operations per second, but 37 with a
+    /// longer client timeout, and the report gave no hint.
     #[test]
     fn a_closed_loop_whose_clients_give_up_says_what_that_does_to_its_rate() {
         let plan = plan("--warmup 0 --duration 2");
@@ -362,7 +363,8 @@ mod tests {
         assert!(!reasons.concat().contains("timed out"), "{reasons:?}");
     }
 
-    /// A run of operations that begin at a millisecond, end in some way, and take so many milliseconds.
+    /// A run built from operations, each with a start time, an outcome and a duration in
+    /// milliseconds.
     fn run_of(
         plan: &Plan,
         operations: impl Iterator<Item = (u64, Outcome, u64)>,
@@ -381,7 +383,7 @@ mod tests {
             };
             records.end(begun, intended + Duration::from_millis(took), outcome, None);
         }
-        let seen = Seen {
+        let seen = Observations {
             contract: Contract::ReplicatedLog,
             refused: None,
             missed: Vec::new(),
@@ -466,15 +468,15 @@ mod tests {
                 .collect()
         };
         assert_eq!(moments(struck), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
-        let broken = broken_off(&plan, Contract::ReplicatedLog, "node 2 has ended");
+        let broken = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
         assert_eq!(broken.faults[1].planned_s(), Some(3.0));
     }
 
-    /// So that `compare` finds it in the place of the run that came to an end.
+    /// `compare` needs the settings to match it with a completed run.
     #[test]
     fn a_run_that_broke_off_has_its_settings_and_no_figures() {
         let plan = plan("--fault kill:leader@3s --payload 64");
-        let run = broken_off(&plan, Contract::ReplicatedLog, "node 2 has ended");
+        let run = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
         assert!(!run.verdict.valid && !run.has_figures());
         assert_eq!(run.verdict.reasons, ["broke off: node 2 has ended"]);
         let fault = &run.faults[0];

@@ -1,6 +1,7 @@
-//! A short run of each algorithm before the first whole measurement, so that a newcomer sees a table a minute sooner.
+//! A short preview run of each algorithm before the first full measurement, so that a new user sees
+//! a table a minute sooner.
 
-use super::{Todo, measured};
+use super::{RunSet, measured};
 use crate::output::eshowln;
 use bench::{
     baseline::Baseline,
@@ -20,14 +21,19 @@ pub(super) fn is_due(parent: &Path) -> bool {
 }
 
 fn has_report(parent: &Path) -> bool {
-    let folders = parent.read_dir().into_iter().flatten().flatten();
-    folders
+    let directories = parent.read_dir().into_iter().flatten().flatten();
+    directories
         .into_iter()
-        .any(|folder| folder.path().join("report.json").exists())
+        .any(|directory| directory.path().join("report.json").exists())
 }
 
-/// Measures each algorithm for a second, and shows the table. What breaks off is left to the whole measurement to explain.
-pub(super) async fn show(todo: &Todo<'_>, parent: &Path, report: impl FnOnce(Vec<Run>) -> Report) {
+/// Measures each algorithm for a second, and prints the table. Failures are left for the full
+/// measurement to report.
+pub(super) async fn show(
+    todo: &RunSet<'_>,
+    parent: &Path,
+    report: impl FnOnce(Vec<Run>) -> Report,
+) {
     let mut runs = Vec::new();
     for plan in todo.plans {
         if Baseline::named(&plan.name).is_some() {
@@ -52,12 +58,12 @@ pub(super) async fn show(todo: &Todo<'_>, parent: &Path, report: impl FnOnce(Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::folder::Folder;
+    use crate::cluster::directory::TempDir;
     use std::fs;
 
     #[test]
     fn a_report_makes_the_first_look_superfluous() {
-        let parent = Folder::new(&env::temp_dir(), "xtask-look").expect("a folder");
+        let parent = TempDir::new(&env::temp_dir(), "xtask-look").expect("a folder");
         let report = parent.path().join("2026-12-24T10-00-00Z");
         fs::create_dir(&report).expect("a folder of a report under way");
         assert!(!has_report(parent.path()));

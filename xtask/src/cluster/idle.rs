@@ -1,4 +1,4 @@
-//! Processor time of idle nodes.
+//! CPU usage of idle nodes.
 
 use super::nodes::Nodes;
 use crate::proc;
@@ -6,12 +6,13 @@ use consensus_core::sorted::SortedMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// After the last operation nodes still answer each other, and a group comes to rest after ten heartbeats at most.
+/// Nodes keep exchanging messages after the last operation. A group quiesces within ten heartbeats.
 const SETTLES: Duration = Duration::from_millis(750);
-/// Three signs of life.
+/// Three liveness probe intervals.
 const MEASURED: Duration = Duration::from_millis(750);
 
-/// How many cores all nodes use together. None where one runs on another machine, or the kernel keeps no such account.
+/// The number of cores that all nodes use together. `None` if a node is remote, or the kernel has
+/// no per-thread accounting.
 pub(super) async fn cores(nodes: &Nodes) -> Option<f64> {
     let pids = nodes.pids_here()?;
     let read = || -> Option<Vec<_>> { pids.iter().map(|pid| proc::threads(*pid).ok()).collect() };
@@ -24,13 +25,13 @@ pub(super) async fn cores(nodes: &Nodes) -> Option<f64> {
         .flat_map(SortedMap::values)
         .all(Duration::is_zero)
     {
-        // They have worked: the kernel does not count.
+        // The nodes have done work, so the kernel is not accounting for it.
         return None;
     }
     let mut used = Duration::ZERO;
     for (before, after) in before.iter().zip(after) {
         for (thread, time) in after {
-            // One that has ended meanwhile is left out, together with all that it did before.
+            // Threads that have exited meanwhile are skipped.
             used += time.saturating_sub(before.get(&thread).copied().unwrap_or_default());
         }
     }

@@ -1,4 +1,4 @@
-//! Leaders of the groups: where they are, that they are in the same places in every run, and how often they change.
+//! Finds group leaders, places them on the same nodes in every run, and counts elections.
 
 use super::nodes::Nodes;
 use crate::node::config::{group_ids, preferred_leader};
@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// Time limit for one transfer of leadership, without the slack of the links.
-const WITHIN: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Nodes {
     /// The leader or coordinator, from the first node that knows it. With several groups: the node that leads most.
@@ -24,7 +24,7 @@ impl Nodes {
     /// The leader of each group, from the first node that knows it.
     pub(crate) async fn leaders(&self) -> BTreeMap<u32, NodeId> {
         let mut leaders = BTreeMap::new();
-        // A stopped node answers nothing, and the next fault would wait for it.
+        // Skip paused nodes: they do not respond, which would delay the next fault.
         let (mut awake, stopped) = (self.alive(), self.stopped());
         awake.retain(|node| !stopped.contains(node));
         for node in awake {
@@ -44,8 +44,8 @@ impl Nodes {
         leaders
     }
 
-    /// The highest round of an election that any node knows, of each group. Groups whose nodes do not tell it are left
-    /// out: those that elect nobody, and shards.
+    /// The highest election round that any node knows, per group. Omits groups that do not report
+    /// one: those without elections, and shards.
     pub(crate) async fn election_rounds(&self, groups: u32) -> ElectionRounds {
         if groups > COUNTED_MAX {
             return ElectionRounds::new();
@@ -57,7 +57,7 @@ impl Nodes {
                 let mut rounds = Vec::new();
                 for group in group_ids(groups) {
                     // A leader that is too slow may not answer; the others know the rounds.
-                    let Ok(text) = operator.group(group).inspect(node, WITHIN).await else {
+                    let Ok(text) = operator.group(group).inspect(node, TIMEOUT).await else {
                         break;
                     };
                     rounds.extend(round(&text).map(|round| (group, round)));
@@ -73,16 +73,17 @@ impl Nodes {
         highest
     }
 
-    /// Hands the leadership of each group to the same node in every run: of a single one to node 1, because on uneven
-    /// links the place of the leader decides the latency. Several groups prefer these nodes by themselves, but act on it
-    /// only after ten seconds, which is longer than most runs. Says where the leaders of several groups are then.
+    /// Moves each group's leadership to the same node in every run. A single group is led by node
+    /// 1, because with uneven links the leader's location determines the latency. Several groups
+    /// would move to their preferred nodes by themselves, but only after ten seconds, which is
+    /// longer than most runs; their final placement is printed.
     pub(crate) async fn spread_leaders(&self, groups: u32, nodes: u16) {
         let nodes: Vec<_> = (1..=nodes).map(NodeId).collect();
         let mut transfers = JoinSet::new();
         for group in group_ids(groups) {
             let operator = self.operator().group(group);
-            let (to, within) = (preferred_leader(group, &nodes), WITHIN + self.slack());
-            // A leader that stays where it is leads as well.
+            let (to, within) = (preferred_leader(group, &nodes), TIMEOUT + self.slack());
+            // A failed transfer is harmless: the group still has a leader.
             transfers.spawn(async move { operator.transfer_leadership(to, within).await.is_ok() });
         }
         transfers.join_all().await;
@@ -90,7 +91,7 @@ impl Nodes {
             // A Multi-Paxos node that has granted a lease rejects a transfer to itself as busy. Only
             // the leader can end that lease early.
             if let Some(leader) = self.leader().await.filter(|leader| *leader != nodes[0]) {
-                let (transfer, within) = (Manage::Transfer(Some(nodes[0])), WITHIN + self.slack());
+                let (transfer, within) = (Manage::Transfer(Some(nodes[0])), TIMEOUT + self.slack());
                 let _ = self.operator().manage_at(leader, transfer, within).await;
             }
             return;
@@ -105,13 +106,14 @@ impl Nodes {
     }
 }
 
-/// The elections of more groups are not counted: the questions would cost the nodes more than the operations.
+/// With more groups, elections are not counted: the queries would cost more than the operations.
 const COUNTED_MAX: u32 = 100;
 
 /// The round of the last election in each group.
 pub(crate) type ElectionRounds = BTreeMap<GroupId, u64>;
 
-/// The elections in all of so many groups between two looks. None when a group's round was unknown at one of them.
+/// The number of elections in all groups between two samples. `None` if either lacks a group's
+/// round.
 pub(crate) fn elections(
     groups: u32,
     before: &ElectionRounds,
@@ -121,12 +123,12 @@ pub(crate) fn elections(
     group_ids(groups).map(of).sum()
 }
 
-/// A warning when the leader of a single group is not where it is in other runs.
+/// A warning if a single group's leader is not node 1, as in other runs.
 pub(crate) fn misplaced(leader: Option<NodeId>) -> Option<String> {
     let who = match leader {
         Some(NodeId(1)) => return None,
         Some(leader) => format!("node {leader} led"),
-        None => "nobody knows which node led".to_owned(),
+        None => "the leader was unknown".to_owned(),
     };
     Some(format!(
         "leader: {who} when measuring began, and in other runs node 1; on uneven links that changes the latency"
@@ -170,6 +172,6 @@ mod tests {
         assert_eq!(misplaced(Some(NodeId(1))), None);
         let said = |leader| misplaced(leader).expect("it is elsewhere");
         assert!(said(Some(NodeId(3))).starts_with("leader: node 3 led when"));
-        assert!(said(None).starts_with("leader: nobody knows"));
+        assert!(said(None).starts_with("leader: the leader was unknown"));
     }
 }

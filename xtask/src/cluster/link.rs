@@ -51,7 +51,7 @@ impl Links {
                 )));
             }
         }
-        // The parser of these commands checks times and shares.
+        // Validate durations and rates with the emulator's own parser.
         let trial = LinkControl::new(0);
         for command in links.iter().flatten() {
             trial
@@ -154,7 +154,7 @@ impl Links {
     }
 }
 
-/// How much longer an action of several round trips may take, such as an election, where one takes so long.
+/// The extra time to allow for an action of several round trips, such as an election.
 pub(super) fn slack(round_trip: Duration) -> Duration {
     10 * round_trip
 }

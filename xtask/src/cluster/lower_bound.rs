@@ -19,14 +19,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Between two timed syncs: so long that they do not disturb the run.
+/// Pause between timed syncs, long enough not to disturb the run.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Bytes of one write: one block.
 const BLOCK: usize = 4096;
 /// Number of blocks that are written in turn.
 const BLOCKS: usize = 256;
-/// Larger values do not fit into one packet. The echo returns them whole, which a node does not: its round trip is
-/// longer than that of a commit, and no lower bound.
+/// Larger values do not fit in one packet. The echo baseline returns them in full and a node does
+/// not, so its round trip is no longer a lower bound.
 const PACKET: u32 = 1024;
 
 /// A client's median round trip to a node that only echoes, in microseconds, from a run of the baseline
@@ -86,18 +86,17 @@ pub(crate) fn of(
     }))
 }
 
-/// Times a few syncs of its own per second for as long as a run lasts, so that they see the same load on the
-/// disk as the run.
+/// Times its own syncs throughout a run, so that they see the same disk load as the run.
 pub(crate) struct SyncProbe {
     stop: mpsc::Sender<()>,
     worker: JoinHandle<io::Result<Vec<Duration>>>,
 }
 
 impl SyncProbe {
-    /// Starts timing, with a file of its own in `folder`.
-    pub(crate) fn start(folder: &Path) -> Self {
+    /// Starts timing, with a file of its own in `directory`.
+    pub(crate) fn start(directory: &Path) -> Self {
         let (stop, stopped) = mpsc::channel();
-        let path = folder.join(format!("floor-{}", std::process::id()));
+        let path = directory.join(format!("floor-{}", std::process::id()));
         let worker = std::thread::spawn(move || time_syncs(&path, &stopped));
         Self { stop, worker }
     }
@@ -105,9 +104,9 @@ impl SyncProbe {
     /// Stops, and returns the median.
     ///
     /// # Errors
-    /// When the disk refuses to write or to sync.
+    /// If a write or sync fails.
     pub(crate) fn median(self) -> io::Result<Duration> {
-        // The worker has ended already when its disk failed; its result has the error.
+        // If the disk failed, the worker has already exited and its result holds the error.
         let _ = self.stop.send(());
         let times = self.worker.join();
         let mut times = times.map_err(|_| io::Error::other("the probe of the disk panicked"))??;
@@ -120,7 +119,7 @@ impl SyncProbe {
 fn time_syncs(path: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<Vec<Duration>> {
     let file = RealFileSystem.create(path)?;
     let direct = RealFileSystem.open_direct(path);
-    // An open file without a name disappears with the process, also after a Ctrl-C.
+    // Unlink the open file, so that it disappears with the process, even after Ctrl-C.
     std::fs::remove_file(path)?;
     let memory = vec![1; 2 * BLOCK];
     // Direct writes need that alignment.
@@ -192,11 +191,11 @@ mod tests {
 
     #[test]
     fn a_probe_times_a_sync_and_leaves_no_file() {
-        let folder = std::env::temp_dir().join(format!("xtask-floor-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).expect("a folder");
-        let median = SyncProbe::start(&folder).median();
+        let directory = std::env::temp_dir().join(format!("xtask-floor-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).expect("a folder");
+        let median = SyncProbe::start(&directory).median();
         assert!(median.expect("it syncs") > Duration::ZERO);
-        // Only an empty folder can be removed like this.
-        std::fs::remove_dir(&folder).expect("it is empty");
+        // Only an empty directory can be removed like this.
+        std::fs::remove_dir(&directory).expect("it is empty");
     }
 }

@@ -3,9 +3,9 @@
 use super::{
     audit,
     costs::Costs,
+    directory::is_in_memory,
     fault::{FaultInjector, Moment},
-    figures::{Seen, figures},
-    folder::is_in_memory,
+    figures::{Observations, figures},
     hosts::Hosts,
     idle, leaders,
     load::{self, ClientRecords, Connections, Load, LoadSpec, remote::Generators},
@@ -25,12 +25,12 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-/// A cluster that does not answer reads after this time, the slack of its links and some elections, never will.
-const READS_WITHIN: Duration = Duration::from_secs(10);
-/// Reading that takes longer shows its progress.
+/// Timeout for the final reads, in addition to the slack of the links and several elections.
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Reading shows its progress after this long.
 const QUICK: Duration = Duration::from_secs(2);
 /// Interval at which a run checks its processes.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Inputs of one run.
 pub(crate) struct Job<'a> {
@@ -40,24 +40,24 @@ pub(crate) struct Job<'a> {
     pub(crate) catalogue: Catalogue,
     /// The machines of its nodes.
     pub(crate) hosts: &'a Hosts,
-    /// Parent of the clusters' folders.
+    /// Parent of the clusters' directories.
     pub(crate) parent: &'a Path,
 }
 
-/// Runs it.
+/// Executes one run.
 ///
 /// # Errors
-/// When nodes do not start, end by themselves, or a fault cannot be injected.
+/// If nodes do not start or exit unexpectedly, or a fault cannot be injected.
 pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<json::Run> {
     let contract = job.catalogue.contract(&job.plan.name);
     let mut nodes = Nodes::start(job.plan, job.parent, job.hosts).await?;
-    // How far other machines are is known only now.
+    // The round-trip times to remote machines are known only now.
     let plan = &job.plan.with_slack(nodes.slack());
     let job = &Job { plan, ..*job };
     let spec = LoadSpec::of(plan, contract, nodes.slack());
     let load = Arc::new(spec.build(|link| nodes.client_behind(link))?);
     nodes.connected(plan).await?;
-    let within = plan.serves_within(nodes.slack());
+    let within = plan.startup_timeout(nodes.slack());
     serve(&load, &mut nodes, within).await?;
     if contract == Contract::ReplicatedLog {
         nodes.spread_leaders(plan.groups, plan.nodes).await;
@@ -66,8 +66,8 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<json::Run> {
     // An echo server keeps nothing that could be read.
     if load::is_needed(&load) && Baseline::named(&plan.name) != Some(Baseline::Echo) {
         let filled = fill(&load, &plan.title()).await;
-        // The error of a node that has ended explains more than those of its clients.
-        filled.map_err(|error| nodes.casualty().unwrap_or(error))?;
+        // A crashed node's error is more informative than those of its clients.
+        filled.map_err(|error| nodes.unexpected_exit().unwrap_or(error))?;
     }
     let had_neighbours = neighbours::are_there();
     let (clients, mut generators) = if plan.has_remote_clients() {
@@ -113,7 +113,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<json::Run> {
         uncompared,
     } = judge(plan, contract, &nodes, records, unchecked).await?;
     let faults = injector.reports(&outages, &recoveries);
-    // Connected clients would ask for signs of life.
+    // Connected clients would send liveness probes to the idle nodes.
     drop(load.caller);
     let has_idled = plan.idles && faults.is_empty() && Baseline::named(&plan.name).is_none();
     let idle_cores = match has_idled {
@@ -122,7 +122,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<json::Run> {
     };
     nodes.stop().await?;
     super::history::export(plan, &records)?;
-    let seen = Seen {
+    let seen = Observations {
         contract,
         refused,
         missed,
@@ -143,8 +143,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<json::Run> {
     Ok(run)
 }
 
-/// Reads what the clients have written, if their history is checked. Returns why it cannot be checked, such as keys that could
-/// not be read although enough nodes run; and a warning, if faults explain that.
+/// Reads back the written keys if the history is checked. Returns a reason why the history cannot
+/// be checked, such as keys that are unreadable although enough nodes are running, and a warning if
+/// faults explain the unreadable keys.
 async fn read_again(
     job: &Job<'_>,
     contract: Contract,
@@ -155,12 +156,13 @@ async fn read_again(
     if !plan.check || (contract == Contract::AtomicCommit && plan.shards.is_none()) {
         return Ok((None, None));
     }
-    // Before the reads below, which show the order of the changes, and not when each took effect.
+    // Evaluate this before the reads below, which show the order of the changes but not when each
+    // took effect.
     let unobserved = load::unobserved(load);
-    // A minority may be silent, and each such node costs a time-out.
+    // A minority may be unresponsive, and each such node costs a timeout.
     let silent = u32::from(plan.nodes) / 2 * plan.window.timeout;
     let elections = 3 * plan.election_timeout.unwrap_or_default();
-    let within = READS_WITHIN + load.slack + elections + silent;
+    let within = READ_BACK_TIMEOUT + load.slack + elections + silent;
     let unread = read_written(load, &plan.title(), within).await?;
     let Some(unread) = unread.map(|keys| format!("{keys} could not be read at the end")) else {
         return Ok((unobserved, None));
@@ -171,7 +173,7 @@ async fn read_again(
             true => (Some(format!("unchecked: {unread}")), None),
             false => {
                 let warning = format!(
-                    "unread: {unread}, because of the faults; nobody would notice if their last writes were lost"
+                    "unread: {unread}, because of the faults; the loss of their last writes would go undetected"
                 );
                 (unobserved, Some(warning))
             }
@@ -179,30 +181,30 @@ async fn read_again(
     )
 }
 
-/// A warning that syncs cost nothing in the folder that was chosen, although they are part of the figures.
+/// A warning if the nodes' directory is in memory, where syncs are free and distort the figures.
 async fn free_syncs(job: &Job<'_>) -> Option<String> {
     if job.plan.durability != Durability::Fsync {
         return None;
     }
-    if let Some((host, folder)) = job.hosts.in_memory().await {
+    if let Some((host, directory)) = job.hosts.in_memory().await {
         return Some(format!(
-            "memory: {folder} on host {host} is on a file system in memory, where a sync costs nothing; name a folder \
-             on a disk with folder=PATH"
+            "memory: {directory} on host {host} is on an in-memory file system, where a sync costs \
+             nothing; choose a directory on a disk with folder=PATH"
         ));
     }
     in_memory(job.parent).filter(|_| job.hosts.is_here())
 }
 
-/// The same for nodes on this machine, with their files under `parent`.
+/// Like [`free_syncs`], for local nodes with their files under `parent`.
 pub(super) fn in_memory(parent: &Path) -> Option<String> {
     is_in_memory(parent).then(|| {
-        "memory: the nodes' folder is on a file system in memory, where a sync costs nothing; set \
-         CARGO_TARGET_DIR to a folder on a disk"
+        "memory: the nodes' directory is on an in-memory file system, where a sync costs nothing; \
+         set CARGO_TARGET_DIR to a directory on a disk"
             .to_owned()
     })
 }
 
-/// The clients' records, and what a check of them has shown.
+/// The clients' records and the result of checking them.
 struct Judged {
     records: ClientRecords,
     check: Option<json::CheckReport>,
@@ -248,7 +250,7 @@ async fn judge(
     judged.await
 }
 
-/// Writes the keys that are read, and shows how far it is.
+/// Preloads the keys that will be read, and shows progress.
 async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
     let keys = load.workload.keys;
     let mut progress = Progress::new(format!("{title}, writing what is read"), keys, "keys");
@@ -261,7 +263,7 @@ async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Reads all keys that were written, on shards all accounts, and shows how far it is if that takes long.
+/// Reads all written keys, or all accounts on shards, and shows progress if that takes long.
 async fn read_written(
     load: &Arc<Load<Connections>>,
     title: &str,
@@ -294,14 +296,14 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let until = Instant::now() + timeout;
     while !load::serves(load).await {
-        if let Some(casualty) = nodes.casualty() {
-            return Err(casualty);
+        if let Some(unexpected_exit) = nodes.unexpected_exit() {
+            return Err(unexpected_exit);
         }
         if Instant::now() >= until {
             return Err(anyhow!(
-                "the cluster served nobody within {} s; {}",
+                "the cluster did not start serving within {} s; {}",
                 timeout.as_secs(),
-                nodes.last_words()
+                nodes.stderr_tail()
             ));
         }
         sleep(Duration::from_millis(5)).await;
@@ -317,7 +319,7 @@ struct Driven {
     after: Costs,
     /// Election rounds meanwhile; none where they are unknown or faults explain them.
     elections: Option<u64>,
-    /// A warning that the leader was not where it is in other runs.
+    /// A warning if the leader was not on the same node as in other runs.
     misplaced: Option<String>,
 }
 
@@ -337,8 +339,8 @@ async fn drive(
     );
     watch(load, nodes, &injector, &mut progress, measuring).await?;
     let before = nodes.costs().await;
-    let is_sound = plan.faults.faults.is_empty();
-    let rounds = match is_sound {
+    let is_fault_free = plan.faults.faults.is_empty();
+    let rounds = match is_fault_free {
         true => Some(nodes.election_rounds(plan.groups).await),
         false => None,
     };
@@ -352,7 +354,7 @@ async fn drive(
     let within = |moment: &Moment| moment.at <= plan.window.measured;
     for moment in injector.moments().into_iter().filter(within) {
         watch(load, nodes, &injector, &mut progress, measuring + moment.at).await?;
-        let strikes = moment.is_strike();
+        let strikes = moment.is_injection();
         let led = match strikes && load.contract != Contract::Register {
             true => nodes.leaders().await,
             false => BTreeMap::new(),
@@ -362,18 +364,22 @@ async fn drive(
             .then(|| load.groups.route(0, 0, Kind::Write).0.node);
         let since = |moment: Duration| moment.saturating_sub(plan.window.warmup);
         let mut targets = match strikes && !injector.is_late(since(load.now())) {
-            true => injector.aim(moment.fault, nodes, favourite).await?,
+            true => {
+                injector
+                    .select_targets(moment.fault, nodes, favourite)
+                    .await?
+            }
             false => Vec::new(),
         };
         let began = load.now();
-        // To aim may take an election.
+        // Selecting the targets may have waited for an election.
         if injector.is_late(since(began)) {
             targets.clear();
         }
-        // A fault that strikes nothing has no outage, and does not end that of the fault before.
+        // A fault without targets has no outage, and does not end the previous fault's.
         let strikes = !targets.is_empty();
-        let takes_a_while = strikes && injector.takes_a_while(moment.fault);
-        if takes_a_while {
+        let has_delayed_effect = strikes && injector.has_delayed_effect(moment.fault);
+        if has_delayed_effect {
             load.outages.begins(moment.fault, began);
             watcher.struck(moment.fault, began, targets.clone(), &led);
         }
@@ -385,12 +391,12 @@ async fn drive(
             // Operations that began during the injection may not be affected.
             let struck = load.now();
             load.outages.struck(moment.fault, struck);
-            if !takes_a_while {
+            if !has_delayed_effect {
                 watcher.struck(moment.fault, struck, targets, &led);
             }
             probes.spawn(load::probe(Arc::clone(load), moment.fault));
         }
-        if !moment.is_strike() || injector.brings_back(moment) {
+        if !moment.is_injection() || injector.brings_back(moment) {
             load.groups.return_to_nearest();
         }
         if injector.brings_back(moment) {
@@ -418,7 +424,7 @@ async fn drive(
     })
 }
 
-/// Ends the faults that were to last beyond the measured time, once no client is left who could notice it.
+/// Ends the faults that outlast the measurement, after all clients have finished.
 async fn end_faults(
     plan: &Plan,
     load: &Load<Connections>,
@@ -442,8 +448,8 @@ async fn watch(
     until: Instant,
 ) -> anyhow::Result<()> {
     while Instant::now() < until {
-        sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
-        look(nodes, injector)?;
+        sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+        check_processes(nodes, injector)?;
         load.backlog.check()?;
         let elapsed = load.now().as_millis();
         progress.at(elapsed.try_into().unwrap_or(u64::MAX), "");
@@ -451,13 +457,13 @@ async fn watch(
     Ok(())
 }
 
-/// A process that has ended by itself ends the run, unless a disk fault was to end it.
-fn look(nodes: &mut Nodes, injector: &FaultInjector) -> anyhow::Result<()> {
+/// Fails the run if a process has exited, unless a disk fault was meant to kill it.
+fn check_processes(nodes: &mut Nodes, injector: &FaultInjector) -> anyhow::Result<()> {
     nodes.reap();
-    injector.casualty(nodes).map_or(Ok(()), Err)
+    injector.unexpected_exit(nodes).map_or(Ok(()), Err)
 }
 
-/// Waits until every operation under way is answered, or given up after the time-out.
+/// Waits until every operation in flight has completed or timed out.
 async fn drain(
     clients: &mut JoinSet<()>,
     nodes: &mut Nodes,
@@ -465,7 +471,7 @@ async fn drain(
 ) -> anyhow::Result<()> {
     while let Some(ended) = clients.join_next().await {
         ended.context("a client panicked")?;
-        look(nodes, injector)?;
+        check_processes(nodes, injector)?;
     }
     Ok(())
 }

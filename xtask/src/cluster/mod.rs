@@ -5,10 +5,10 @@ mod batch;
 mod child;
 mod contention;
 mod costs;
+mod directory;
 mod fault;
 mod figures;
 mod first_look;
-mod folder;
 mod history;
 mod hosts;
 mod idle;
@@ -65,9 +65,9 @@ use std::{
 };
 use unfinished::Unfinished;
 
-/// The command.
+/// Runs `cluster`.
 pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
-    // Small enough to be typed again.
+    // Keep the seed short enough to retype.
     let seed = flags.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let mut variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
     let chosen = algorithms::of_variants(&variants);
@@ -84,9 +84,9 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let keeps_logs = specs.is_empty() && flags.durability == Durability::Fsync;
     let signals = interrupt::Handler::install()?;
     out::try_out(&parent(), keeps_logs)?;
-    let folder = match &flags.out {
-        Some(given) => ReportFolder::given(given)?,
-        None => ReportFolder::new()?,
+    let directory = match &flags.out {
+        Some(given) => ReportDir::given(given)?,
+        None => ReportDir::new()?,
     };
     crate::output::eshowln!("seed {seed}");
     let left_out: Vec<_> = chosen
@@ -108,19 +108,20 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let shells = OpenShells::default();
     let work = async {
         let hosts = Hosts::open(&specs, &flags.ssh, &shells).await?;
-        let todo = Todo {
+        let todo = RunSet {
             flags,
             catalogue,
             plans: &plans,
             hosts: &hosts,
         };
-        all(&todo, seed, &folder.path).await
+        all(&todo, seed, &directory.path).await
     };
-    // The shells remove folders and processes on other machines, after a Ctrl-C too.
+    // The shells remove directories and processes on other machines, after a Ctrl-C too.
     signals.run_then(work, shells.clone().ended())
 }
 
-/// Measurements of `cluster` with these flags, without baselines and without a report. A run that breaks off is invalid.
+/// Runs `cluster` with these flags, without baselines or a report. An aborted run is marked
+/// invalid.
 ///
 /// # Errors
 /// When the flags are wrong.
@@ -142,29 +143,30 @@ pub(crate) async fn runs(line: &str, catalogue: Catalogue) -> anyhow::Result<Vec
     Ok(runs)
 }
 
-/// The folder of a report. It is made before anything is measured: an error after a long run would come too late.
-pub(crate) struct ReportFolder {
+/// A report's directory. It is created before measuring, so that an error does not waste a long
+/// run.
+pub(crate) struct ReportDir {
     pub(crate) path: PathBuf,
     is_new: bool,
 }
 
-impl ReportFolder {
-    /// One that is named after the time.
+impl ReportDir {
+    /// Creates a directory named after the current time.
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let folder = parent().join(out::utc_now());
-        let made = out::make_new(&folder).with_context(|| cannot_make(&folder));
+        let directory = parent().join(out::utc_now());
+        let made = out::make_new(&directory).with_context(|| cannot_make(&directory));
         Ok(Self {
             path: made.map_err(refused)?,
             is_new: true,
         })
     }
 
-    /// The one given as `--out`.
+    /// Creates the directory given as `--out`.
     ///
     /// # Errors
     /// A refusal when it cannot be made.
     pub(crate) fn given(given: &Path) -> anyhow::Result<Self> {
-        let path = out::folder(given)?.to_owned();
+        let path = out::directory(given)?.to_owned();
         let is_new = !path.exists();
         std::fs::create_dir_all(&path)
             .with_context(|| cannot_make(&path))
@@ -179,28 +181,29 @@ impl ReportFolder {
     }
 }
 
-impl Drop for ReportFolder {
+impl Drop for ReportDir {
     fn drop(&mut self) {
         if self.is_new {
-            // It goes only when it is empty: the command was interrupted before a run had ended.
+            // This succeeds only if it is empty, that is, if the command was interrupted before a
+            // run finished.
             let _ = std::fs::remove_dir(&self.path);
         }
     }
 }
 
-fn cannot_make(folder: &Path) -> String {
-    format!("cannot make the report folder {}", folder.display())
+fn cannot_make(directory: &Path) -> String {
+    format!("cannot create the report directory {}", directory.display())
 }
 
 /// All runs of the command.
-struct Todo<'a> {
+struct RunSet<'a> {
     flags: &'a ClusterFlags,
     catalogue: Catalogue,
     plans: &'a [Plan],
     hosts: &'a Hosts,
 }
 
-impl<'a> Todo<'a> {
+impl<'a> RunSet<'a> {
     fn job(&self, plan: &'a Plan, parent: &'a Path) -> Job<'a> {
         Job {
             plan,
@@ -212,8 +215,8 @@ impl<'a> Todo<'a> {
 }
 
 /// Runs all plans, one after another, and reports.
-async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
-    let Todo {
+async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u8> {
+    let RunSet {
         flags,
         catalogue,
         plans,
@@ -225,7 +228,7 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
         true => busy_processes(plans),
         false => 1,
     };
-    // When the runs have ended the tree may be at another commit.
+    // Capture this first: the source tree may change during the runs.
     let environment = environment(busy);
     let report = |runs, searches| Report {
         schema: SCHEMA,
@@ -244,7 +247,7 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
         && flags.payload.len() == 1
         && plans.iter().all(|plan| plan.link.is_none())
         && hosts.is_here();
-    let mut unfinished = Unfinished::new(folder);
+    let mut unfinished = Unfinished::new(directory);
     for plan in plans {
         if !runs.is_empty() {
             unfinished.keep(&report(runs.clone(), searches.clone()));
@@ -271,13 +274,13 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
         if ended.iter().any(has_failed) {
             status = FAILED;
         }
-        // The last one broke off if there is an error.
+        // If there is an error, the last run was aborted.
         let complete = ended.len() - usize::from(error.is_some());
         for run in &ended[..complete] {
             if !flags.json {
                 crate::output::eshowln!("{}", table::preview(run));
             } else if has_failed(run) {
-                // A script that stops at the exit status shows nobody the JSON.
+                // A script that stops on the exit status never shows the JSON.
                 let reasons = run.reasons().cloned().collect::<Vec<_>>().join("; ");
                 crate::output::eshowln!("problem: {}: {reasons}", plan.title());
             }
@@ -290,8 +293,8 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
     }
     add_lower_bounds(catalogue, &mut runs, &syncs);
     let report = report(runs, searches);
-    // Shown also when the disk is full: then this is all that is left of the measurement.
-    let written = report.write(folder);
+    // Print the results even if the disk is full, because they are then the only record.
+    let written = report.write(directory);
     if flags.json {
         crate::output::show!("{}", report.to_json());
     } else {
@@ -299,7 +302,7 @@ async fn all(todo: &Todo<'_>, seed: u64, folder: &Path) -> anyhow::Result<u8> {
     }
     written?;
     unfinished.remove();
-    crate::output::eshowln!("report: {}", folder.join("report.html").display());
+    crate::output::eshowln!("report: {}", directory.join("report.html").display());
     Ok(status)
 }
 
@@ -315,7 +318,8 @@ fn busy_processes(plans: &[Plan]) -> u32 {
     u32::from(plans.iter().map(Plan::processes).max().unwrap_or(0)) + 1
 }
 
-/// Warnings about this machine, for runs of other systems. Those of our nodes have them.
+/// Warnings about this machine, for runs of other systems. Runs of our own nodes already include
+/// them.
 pub(crate) fn warnings() -> Vec<String> {
     let shared = neighbours::are_there().then(|| neighbours::WARNING.to_owned());
     measure::in_memory(&parent())
@@ -324,8 +328,8 @@ pub(crate) fn warnings() -> Vec<String> {
         .collect()
 }
 
-/// The environment of the measurement. Without its source the program knows no commit: the current folder may be in a
-/// repository of anything. Nor does it if the source has changed since the build.
+/// The measurement's environment. The commit is unknown if the source tree is gone, since the
+/// current directory may be in any repository, or if the source has changed since the build.
 pub(crate) fn environment(busy: u32) -> Environment {
     let mut environment = Environment::here(&root(), busy);
     let is_built_from = |source| program::is_fetched(source) || program::is_current();
@@ -336,20 +340,20 @@ pub(crate) fn environment(busy: u32) -> Environment {
     environment
 }
 
-/// One run. Without one that breaks off the others would be ranked as if it had not been asked for: it is an invalid run,
-/// and comes with its error.
+/// Executes one run. An aborted run is returned as invalid, together with its error, so that the
+/// others are not ranked as if it had never been requested.
 async fn measured(job: &Job<'_>) -> (Run, Option<anyhow::Error>) {
     match measure::run(job).await {
         Ok(run) => (run, None),
         Err(error) => {
             let contract = job.catalogue.contract(&job.plan.name);
-            let run = figures::broken_off(job.plan, contract, &one_line(&error));
+            let run = figures::aborted_run(job.plan, contract, &one_line(&error));
             (run, Some(error))
         }
     }
 }
 
-/// The median of a probe's syncs. Without it a run has no lower bound, and all its own figures.
+/// The median of a probe's syncs. On failure the run lacks only its lower bound.
 fn sync_time(probe: SyncProbe) -> Option<Duration> {
     let median = probe.median();
     let told = median
@@ -374,7 +378,7 @@ fn add_lower_bounds(catalogue: Catalogue, runs: &mut [Run], syncs: &[Option<Dura
     }
 }
 
-/// The baselines, and the durability of their answers.
+/// The baselines and their durability.
 fn baselines() -> [(&'static str, Durability); Baseline::ALL.len()] {
     Baseline::ALL.map(|baseline| {
         let durability = match baseline.is_durable() {
@@ -388,18 +392,18 @@ fn baselines() -> [(&'static str, Durability); Baseline::ALL.len()] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::folder::Folder;
+    use crate::cluster::directory::TempDir;
 
     #[test]
-    fn a_new_folder_without_a_report_goes_again() {
-        let parent = Folder::new(&std::env::temp_dir(), "xtask-report").expect("a folder");
+    fn a_new_directory_without_a_report_goes_again() {
+        let parent = TempDir::new(&std::env::temp_dir(), "xtask-report").expect("a folder");
         let path = parent.path().join("out");
-        let made = || ReportFolder::given(&path).expect("the parent is ours");
+        let made = || ReportDir::given(&path).expect("the parent is ours");
         drop(made());
         assert!(!path.exists());
-        let folder = made();
+        let directory = made();
         std::fs::write(path.join("report.json"), "{}").expect("it is ours");
-        drop(folder);
+        drop(directory);
         assert!(path.join("report.json").exists());
         // It was there before.
         std::fs::remove_file(path.join("report.json")).expect("it is ours");
@@ -407,7 +411,7 @@ mod tests {
         assert!(path.exists());
     }
 
-    /// Its disk is full, or its folder is gone. The runs that have ended are still reported.
+    /// The disk is full, or the directory is gone. Completed runs are still reported.
     #[test]
     fn a_disk_that_cannot_be_timed_gives_no_floor_and_ends_nothing() {
         let missing = std::env::temp_dir().join(format!("xtask-gone-{}", std::process::id()));

@@ -1,4 +1,5 @@
-//! Other measurements on the same machine. They take cores and disk from this one, and no figure of a run shows it.
+//! Detects other measurements on the same machine. They compete for CPU and disk, which no figure
+//! would reveal.
 
 use std::{fs, process};
 
@@ -41,8 +42,8 @@ fn from_ps() -> Option<Vec<String>> {
 /// line. The line ends with the node's file, in a directory such as `raft-4711-0`.
 fn command_of(line: &str) -> Option<u32> {
     let (_, path) = line.split_once(" node --config ")?;
-    let (folder, file) = path.trim_end().rsplit_once('/')?;
-    let mut parts = folder.rsplit('/').next()?.rsplit('-');
+    let (directory, file) = path.trim_end().rsplit_once('/')?;
+    let mut parts = directory.rsplit('/').next()?.rsplit('-');
     let is_node = file.starts_with("node-") && parts.next()?.parse::<u32>().is_ok();
     let command = parts.next()?.parse().ok()?;
     is_node.then_some(command)
@@ -65,7 +66,7 @@ mod tests {
             assert_eq!(command_of(&line), command, "{file}");
         }
         assert_eq!(command_of("cat raft-4711-0/node-1.toml"), None);
-        // It waits for a line, with the words of a node behind it.
+        // A process that blocks on its input, with a node's arguments on its command line.
         let mut node = Command::new("sh")
             .args(["-c", "read line", "node"])
             .args(["--config", "/x/raft-1-0/node-1.toml"])

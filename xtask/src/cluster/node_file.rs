@@ -14,8 +14,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The configuration of a node that founds the cluster in this folder.
-pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[String]>) -> Config {
+/// The configuration of an initial member of the cluster in this directory.
+pub(super) fn config(
+    plan: &Plan,
+    directory: &Path,
+    node: NodeId,
+    links: Option<&[String]>,
+) -> Config {
     Config {
         algorithm: plan.name.clone(),
         coordinator: plan.coordinator,
@@ -23,7 +28,7 @@ pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[S
         shards: plan.shards,
         node: node.0,
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
-        data: data(folder, node),
+        data: data(directory, node),
         durability: plan.durability,
         snapshot_bytes: plan.snapshot_bytes,
         election_timeout: plan.election_timeout.map(Into::into),
@@ -40,7 +45,7 @@ pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[S
         joins: Joins::Founds,
         disk: None,
         options: plan.options.clone(),
-        identity: Files::of(Role::Node(node), folder).into(),
+        identity: Files::of(Role::Node(node), directory).into(),
         link: links.map(|commands| Link {
             seed: plan.workload.seed.wrapping_add(node.0.into()),
             commands: commands.to_vec(),
@@ -57,9 +62,9 @@ pub(super) fn config(plan: &Plan, folder: &Path, node: NodeId, links: Option<&[S
 /// Writes a node's file, and returns its path.
 ///
 /// # Errors
-/// When the folder cannot be written.
-pub(super) fn write(config: &Config, folder: &Path) -> anyhow::Result<PathBuf> {
-    let file = folder.join(format!("node-{}.toml", config.node));
+/// When the directory cannot be written.
+pub(super) fn write(config: &Config, directory: &Path) -> anyhow::Result<PathBuf> {
+    let file = directory.join(format!("node-{}.toml", config.node));
     fs::write(&file, toml::to_string(config)?)
         .with_context(|| format!("writing {}", file.display()))?;
     Ok(file)
@@ -91,7 +96,7 @@ pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<Stri
     files
 }
 
-/// The data folder of a node.
-pub(super) fn data(folder: &Path, node: NodeId) -> PathBuf {
-    folder.join(format!("data-{node}"))
+/// The data directory of a node.
+pub(super) fn data(directory: &Path, node: NodeId) -> PathBuf {
+    directory.join(format!("data-{node}"))
 }

@@ -1,4 +1,5 @@
-//! The node processes of one cluster: started on free ports, introduced to each other, watched, and stopped.
+//! The node processes of one cluster: starts them on free ports, introduces them to each other,
+//! monitors them, and stops them.
 
 mod connected;
 mod distance;
@@ -8,7 +9,7 @@ mod stopped;
 use super::{
     child::Child,
     costs::{Costs, Counters},
-    folder::Folder,
+    directory::TempDir,
     hosts::{Host, Hosts},
     node_file::{adapt_to_machine, config, data, write},
     plan::Plan,
@@ -34,30 +35,32 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// A node that is not ready after this time never will be.
-const READY_WITHIN: Duration = Duration::from_secs(20);
-/// A node that has not drained after this time, and the slack of its links, never will. Its own waits for a successor, for open
-/// calls and for its connections add up to 4.5 s and six round trips. After a pause those seem long, and then it syncs its log.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
-/// Certificates are valid for little longer than the longest run.
+/// Timeout for a node to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for a graceful shutdown, in addition to the slack of the links. A node's own waits for a
+/// successor, calls in flight and its connections add up to 4.5 s and six round trips. After a
+/// pause its round-trip estimates are inflated, and it also syncs its log.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Certificates are valid for this long in addition to twice the run's duration.
 const VALIDITY: Duration = Duration::from_secs(3600);
 
-/// A running cluster. Dropping it kills every process and removes its folder.
+/// A running cluster. Dropping it kills every process and removes its directory.
 pub(crate) struct Nodes {
-    // Dropped before the folder that they write to.
+    // Dropped before the directory that they write to.
     children: BTreeMap<NodeId, Child>,
     addresses: BTreeMap<NodeId, SocketAddr>,
     /// None until all nodes listen.
     operator: Option<Arc<Client>>,
-    /// What processes that have ended have used and counted.
+    /// Resource usage and counters of processes that have exited.
     retired: Costs,
-    /// Last counters of processes that are about to stop, and then cannot be asked any more.
+    /// The last counters of processes that are about to be paused or stopped, and cannot be queried
+    /// then.
     last_counters: BTreeMap<NodeId, Counters>,
-    /// Nodes that have ended by themselves, with the end of their error output.
-    fallen: BTreeMap<NodeId, String>,
-    /// Stopped processes, with the commands for their links that wait until they go on.
+    /// Nodes that exited unexpectedly, with the tail of their standard error.
+    crashed: BTreeMap<NodeId, String>,
+    /// Paused processes, with the link commands to send when they resume.
     stopped: BTreeMap<NodeId, Vec<String>>,
-    folder: Folder,
+    directory: TempDir,
     /// Machines on which the nodes run, and the name of this cluster there.
     hosts: Hosts,
     name: String,
@@ -74,7 +77,7 @@ pub(crate) struct Listening {
 
 impl Listening {
     async fn of(mut child: Child) -> anyhow::Result<Self> {
-        let place = child.ready(READY_WITHIN).await?;
+        let place = child.ready(READY_TIMEOUT).await?;
         Ok(Self { child, place })
     }
 }
@@ -86,12 +89,12 @@ impl Nodes {
     /// When one does not start, with its own error.
     pub(crate) async fn start(plan: &Plan, parent: &Path, hosts: &Hosts) -> anyhow::Result<Self> {
         crate::proc::raise_open_files_limit();
-        let folder = Folder::new(parent, &plan.name)?;
+        let directory = TempDir::new(parent, &plan.name)?;
         let name = format!("{}-{:x}", plan.name, rand::random::<u32>());
         let validity = VALIDITY + 2 * plan.window.end();
         let cluster = ClusterId(rand::random());
         let ever = plan.processes().max(plan.faults.last_added());
-        certs::write(folder.path(), cluster, ever, validity)?;
+        certs::write(directory.path(), cluster, ever, validity)?;
         let links = &plan.links;
         let emulated = !links.are_bare() || plan.faults.need_links();
         let mut nodes = Self {
@@ -100,9 +103,9 @@ impl Nodes {
             operator: None,
             retired: Costs::default(),
             last_counters: BTreeMap::new(),
-            fallen: BTreeMap::new(),
+            crashed: BTreeMap::new(),
             stopped: BTreeMap::new(),
-            folder,
+            directory,
             hosts: hosts.clone(),
             name,
             slack: plan.slack(),
@@ -110,7 +113,7 @@ impl Nodes {
         };
         for node in (1..=plan.processes()).map(NodeId) {
             let links = emulated.then(|| links.of(node));
-            let config = config(plan, nodes.folder.path(), node, links);
+            let config = config(plan, nodes.directory.path(), node, links);
             let child = nodes.begin(config, Some(cluster)).await?;
             nodes.children.insert(node, child);
         }
@@ -126,7 +129,7 @@ impl Nodes {
         let children = &mut self.children;
         let mut places = Vec::new();
         for child in children.values_mut() {
-            places.push(child.ready(READY_WITHIN).await?);
+            places.push(child.ready(READY_TIMEOUT).await?);
         }
         for child in children.values_mut() {
             child.introduce(&places).await?;
@@ -135,25 +138,30 @@ impl Nodes {
             .iter()
             .map(|place| (NodeId(place.node), place.address))
             .collect();
-        let operator = client(Role::Operator, self.folder.path(), addresses.clone(), None)?;
+        let operator = client(
+            Role::Operator,
+            self.directory.path(),
+            addresses.clone(),
+            None,
+        )?;
         (self.operator, self.addresses) = (Some(Arc::new(operator)), addresses);
         Ok(())
     }
 
     /// Starts a node's process on its machine. With `format` its disk is formatted first.
     async fn begin(&self, mut config: Config, format: Option<ClusterId>) -> anyhow::Result<Child> {
-        let (folder, node) = (self.folder.path(), NodeId(config.node));
-        let log = folder.join(format!("node-{node}.log"));
+        let (directory, node) = (self.directory.path(), NodeId(config.node));
+        let log = directory.join(format!("node-{node}.log"));
         let Some(host) = self.hosts.of(node) else {
             if let Some(cluster) = format {
                 crate::node::format(&config, cluster)?;
             }
-            let file = write(&config, folder)?;
+            let file = write(&config, directory)?;
             return Child::start(node.0, program::again()?, &file, &log);
         };
         let files = adapt_to_machine(&mut config, host.address());
-        write(&config, folder)?;
-        host.send(&self.name, folder, &files).await?;
+        write(&config, directory)?;
+        host.send(&self.name, directory, &files).await?;
         if format.is_some() {
             host.format(&self.name, node).await?;
         }
@@ -175,7 +183,7 @@ impl Nodes {
     pub(crate) fn client_behind(&self, link: Option<&LinkControl>) -> anyhow::Result<Client> {
         client(
             Role::Client,
-            self.folder.path(),
+            self.directory.path(),
             self.addresses.clone(),
             link,
         )
@@ -185,7 +193,7 @@ impl Nodes {
     /// directory with its certificates.
     pub(super) fn location(&self, node: NodeId) -> (Option<&Host>, &str, &Path) {
         let host = self.hosts.of(node).map(Arc::as_ref);
-        (host, &self.name, self.folder.path())
+        (host, &self.name, self.directory.path())
     }
 
     /// How much longer an election or a transaction may take because of the links.
@@ -208,7 +216,7 @@ impl Nodes {
     /// # Errors
     /// When its files cannot be read.
     pub(crate) fn authority(&self) -> anyhow::Result<ClusterCa> {
-        Ok(ClusterCa::load(self.folder.path())?)
+        Ok(ClusterCa::load(self.directory.path())?)
     }
 
     /// A client that can inspect nodes and control emulated links.
@@ -224,23 +232,23 @@ impl Nodes {
         self.children.keys().copied().collect()
     }
 
-    /// The numbers of all running processes; none when one runs on another machine.
+    /// The IDs of all running processes; `None` if any is remote.
     pub(super) fn pids_here(&self) -> Option<Vec<u32>> {
         let children = self.children.values();
         children.map(Child::pid).collect()
     }
 
-    /// What processes that have ended have used and counted.
+    /// Resource usage and counters of processes that have exited.
     pub(super) const fn retired(&self) -> &Costs {
         &self.retired
     }
 
-    /// What the process of a node has used since its start.
+    /// The resource usage of a node's current process.
     pub(super) async fn usage(&self, node: NodeId) -> Option<Usage> {
         self.children.get(&node)?.usage().await.ok()
     }
 
-    /// What a node has counted since its start.
+    /// The counters of a node's current process.
     pub(super) async fn counters(&self, node: NodeId) -> Option<Counters> {
         match self.last_counters.get(&node) {
             Some(counters) => Some(counters.clone()),
@@ -250,7 +258,7 @@ impl Nodes {
 
     /// Reads the counters of nodes that are about to stop. A node that does not answer in time is not waited for.
     pub(super) async fn keep_counters(&mut self, nodes: &[NodeId]) {
-        let within = LAST_COUNTERS_WITHIN + 2 * self.away;
+        let within = COUNTERS_TIMEOUT + 2 * self.away;
         for node in nodes {
             if let Ok(Some(inspection)) = timeout(within, self.inspect(*node)).await {
                 self.last_counters.insert(*node, inspection.counters());
@@ -258,11 +266,11 @@ impl Nodes {
         }
     }
 
-    /// An error about the first node that has ended by itself.
-    pub(crate) fn casualty(&mut self) -> Option<anyhow::Error> {
+    /// An error for the first node that exited unexpectedly.
+    pub(crate) fn unexpected_exit(&mut self) -> Option<anyhow::Error> {
         self.children.values_mut().find_map(|child| {
             let how = child.ended()?;
-            Some(child.complaint(&how))
+            Some(child.error_with_log(&how))
         })
     }
 
@@ -275,21 +283,22 @@ impl Nodes {
         Ok(())
     }
 
-    /// Asks a process to drain and end, and waits until it has.
+    /// Shuts a process down gracefully, and waits for it to exit.
     ///
     /// # Errors
-    /// When it does not run, or ends with an error.
+    /// If it is not running, or exits with an error.
     pub(crate) async fn halt(&mut self, node: NodeId) -> anyhow::Result<()> {
-        let within = STOP_WITHIN + self.slack;
+        let within = STOP_TIMEOUT + self.slack;
         self.retire(node).await?.stop(within).await
     }
 
-    /// Waits until the processes end whose disk faults are to end them. Returns those that were hit in a write: a node that
-    /// writes nothing never reaches the fault, and is killed: sooner in a power loss, which is to end all at once.
+    /// Waits for disk faults to kill these processes, and returns those that died during a write. A
+    /// node that writes nothing never reaches the fault, and is killed after a timeout. That is
+    /// shorter with `at_once`, for a power loss.
     ///
     /// # Errors
     /// When one does not run.
-    pub(crate) async fn await_ends(
+    pub(crate) async fn await_crashes(
         &mut self,
         nodes: &[NodeId],
         at_once: bool,
@@ -298,7 +307,7 @@ impl Nodes {
         for node in nodes {
             running.push((*node, self.retire(*node).await?));
         }
-        let mut until = Instant::now() + END_WITHIN + self.slack;
+        let mut until = Instant::now() + CRASH_TIMEOUT + self.slack;
         loop {
             let is_first = hit.is_empty();
             running.retain_mut(|(node, child)| {
@@ -307,8 +316,9 @@ impl Nodes {
                 !has_ended
             });
             if at_once && is_first && !hit.is_empty() {
-                // The others may wait for that node, and write nothing before they elect another leader.
-                until = until.min(Instant::now() + END_WITHIN);
+                // The others may be waiting for that node, and write nothing until they elect
+                // another leader.
+                until = until.min(Instant::now() + CRASH_TIMEOUT);
             }
             if running.is_empty() || Instant::now() >= until {
                 break;
@@ -321,19 +331,19 @@ impl Nodes {
         Ok(hit)
     }
 
-    /// Injects a fault into the disk of a node that was started with such a disk. Returns whether the fault
-    /// before has not taken effect yet.
+    /// Injects a disk fault into a node that was started with fault injection. Returns whether the
+    /// previous fault was still pending.
     ///
     /// # Errors
-    /// When it does not run, or refuses.
+    /// If the node is not running, or rejects the command.
     pub(crate) async fn disk(&mut self, node: NodeId, command: &str) -> anyhow::Result<bool> {
-        let (is_stopped, within) = (self.stopped.contains_key(&node), self.look_within());
+        let (is_stopped, within) = (self.stopped.contains_key(&node), self.inspect_timeout());
         let child = self.children.get_mut(&node);
         let child = child.ok_or_else(|| anyhow!("node {node} does not run"))?;
         if !is_stopped {
             return child.disk(command, within).await;
         }
-        // It goes on for the moment of its answer, or until this ends it.
+        // Resume the process just long enough to respond, or until this fault kills it.
         child.signal(Signal::CONT)?;
         let answer = child.disk(command, within).await;
         match command.starts_with("torn") || command.starts_with("lost") {
@@ -343,33 +353,33 @@ impl Nodes {
         answer
     }
 
-    /// Records the nodes that have ended by themselves: they do not run any more.
+    /// Records the nodes that have exited unexpectedly.
     pub(crate) fn reap(&mut self) {
-        let (fallen, retired) = (&mut self.fallen, &mut self.retired);
+        let (crashed, retired) = (&mut self.crashed, &mut self.retired);
         let stopped = &mut self.stopped;
         self.children.retain(|node, child| match child.ended() {
             None => true,
             Some(how) => {
-                fallen.insert(*node, child.complaint(&how).to_string());
+                crashed.insert(*node, child.error_with_log(&how).to_string());
                 stopped.remove(node);
                 retired.count(*node, None);
-                retired.use_up(None);
+                retired.add_usage(None);
                 false
             }
         });
     }
 
-    /// Nodes that have ended by themselves, with the end of their error output.
-    pub(crate) const fn fallen(&self) -> &BTreeMap<NodeId, String> {
-        &self.fallen
+    /// Nodes that exited unexpectedly, with the tail of their standard error.
+    pub(crate) const fn crashed(&self) -> &BTreeMap<NodeId, String> {
+        &self.crashed
     }
 
-    /// The end of the error output of a node that has ended by itself.
-    pub(crate) fn fell(&self, node: NodeId) -> Option<&str> {
-        self.fallen.get(&node).map(String::as_str)
+    /// The tail of standard error of a node that exited unexpectedly.
+    pub(crate) fn crash_log(&self, node: NodeId) -> Option<&str> {
+        self.crashed.get(&node).map(String::as_str)
     }
 
-    /// Removes a process, and adds up what it has used and counted.
+    /// Removes a process, and adds its usage and counters to the totals.
     async fn retire(&mut self, node: NodeId) -> anyhow::Result<Child> {
         if !self.last_counters.contains_key(&node) {
             self.keep_counters(&[node]).await;
@@ -381,7 +391,7 @@ impl Nodes {
             .ok_or_else(|| anyhow!("node {node} does not run"))?;
         self.stopped.remove(&node);
         self.retired.count(node, counters);
-        self.retired.use_up(child.usage().await.ok());
+        self.retired.add_usage(child.usage().await.ok());
         Ok(child)
     }
 
@@ -390,16 +400,16 @@ impl Nodes {
     /// # Errors
     /// When it runs already, or does not start.
     pub(crate) async fn restart(&mut self, node: NodeId) -> anyhow::Result<()> {
-        let listening = self.begin_again(node).await?;
+        let listening = self.begin_restart(node).await?;
         self.admit(listening.await?).await.map(drop)
     }
 
-    /// The first half of a [restart](Self::restart). The future ends when the node has read its log; then
-    /// [`admit`](Self::admit) it.
+    /// The first half of a [restart](Self::restart). The future completes when the node has read
+    /// its log; then call [`admit`](Self::admit).
     ///
     /// # Errors
     /// When it runs already, or its program does not start.
-    pub(crate) async fn begin_again(
+    pub(crate) async fn begin_restart(
         &mut self,
         node: NodeId,
     ) -> anyhow::Result<impl Future<Output = anyhow::Result<Listening>> + use<>> {
@@ -412,14 +422,14 @@ impl Nodes {
     }
 
     fn config(&self, node: NodeId) -> anyhow::Result<Config> {
-        let file = self.folder.path().join(format!("node-{node}.toml"));
+        let file = self.directory.path().join(format!("node-{node}.toml"));
         Ok(toml::from_str(&fs::read_to_string(&file)?)?)
     }
 
     /// The groups of the nodes.
     ///
     /// # Errors
-    /// When the folder of the cluster cannot be read.
+    /// When the directory of the cluster cannot be read.
     pub(crate) fn groups(&self) -> anyhow::Result<Vec<GroupId>> {
         Ok(self.config(NodeId(1))?.group_ids().collect())
     }
@@ -430,10 +440,10 @@ impl Nodes {
         self.admit(Listening::of(child).await?).await.map(drop)
     }
 
-    /// Sends a node the addresses of the others. Returns which one it is.
+    /// Sends a node the addresses of the others, and returns its ID.
     ///
     /// # Errors
-    /// When it has ended meanwhile.
+    /// If it has exited meanwhile.
     pub(crate) async fn admit(
         &mut self,
         Listening { mut child, place }: Listening,
@@ -470,13 +480,13 @@ impl Nodes {
         self.children.get(&node).and_then(Child::pid)
     }
 
-    /// Asks all nodes to drain and end.
+    /// Shuts all nodes down gracefully.
     ///
     /// # Errors
-    /// The first node that ended with an error, with its output.
+    /// The first node that exited with an error, with its output.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         let children = std::mem::take(&mut self.children);
-        let within = STOP_WITHIN + self.slack;
+        let within = STOP_TIMEOUT + self.slack;
         let mut stopping = tokio::task::JoinSet::new();
         for (_, mut child) in children {
             stopping.spawn(async move { child.stop(within).await });
@@ -489,11 +499,11 @@ impl Nodes {
 /// Connects with a certificate of this cluster.
 pub(super) fn client(
     role: Role,
-    folder: &Path,
+    directory: &Path,
     addresses: BTreeMap<NodeId, SocketAddr>,
     link: Option<&LinkControl>,
 ) -> anyhow::Result<Client> {
-    let files = Files::of(role, folder);
+    let files = Files::of(role, directory);
     let identity = Identity::load(&files.certificate, &files.key, &files.authority)?;
     Ok(Client::connect(
         addresses,
@@ -503,38 +513,39 @@ pub(super) fn client(
     )?)
 }
 
-/// Before a node is stopped its counters are read, if that takes no longer than this. Without them the costs of the whole
+/// Timeout for reading a node's counters before it is stopped. Without them the costs of the whole
 /// run are unknown.
-const LAST_COUNTERS_WITHIN: Duration = Duration::from_millis(500);
-/// A node whose disk ends it at its next write has written something by then and the slack of its links, if it has anything
-/// to write. Once a power loss has ended the first node, the others have only this time.
-const END_WITHIN: Duration = Duration::from_secs(1);
-/// A node that does not answer an operator within this time, and the way there and back, counts as down.
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+const COUNTERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long, in addition to the slack of the links, a node may take to reach the write that kills
+/// it. Once a power loss has killed the first node, the others get no slack.
+const CRASH_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that does not respond to an operator within this time, plus the round trips, counts as
+/// down.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Nodes {
-    /// The inspection of a node; none when it does not answer.
+    /// A node's status; `None` if it does not respond.
     pub(crate) async fn inspect(&self, node: NodeId) -> Option<Inspection> {
-        let text = self.operator().inspect(node, self.look_within()).await;
+        let text = self.operator().inspect(node, self.inspect_timeout()).await;
         serde_json::from_str(&text.ok()?).ok()
     }
 
-    fn look_within(&self) -> Duration {
-        // A lost packet is sent again.
-        LOOK_WITHIN + 2 * self.away
+    fn inspect_timeout(&self) -> Duration {
+        // Allow for one retransmission.
+        INSPECT_TIMEOUT + 2 * self.away
     }
 
-    /// The data folder of a node.
+    /// The data directory of a node.
     pub(crate) fn data(&self, node: NodeId) -> PathBuf {
-        data(self.folder.path(), node)
+        data(self.directory.path(), node)
     }
 
     /// The end of the nodes' standard error, for an error message.
-    pub(crate) fn last_words(&self) -> String {
-        let words = self.children.values().filter_map(Child::last_words);
+    pub(crate) fn stderr_tail(&self) -> String {
+        let words = self.children.values().filter_map(Child::stderr_tail);
         let words: Vec<_> = words.collect();
         if words.is_empty() {
-            "the nodes said nothing".to_owned()
+            "the nodes logged nothing".to_owned()
         } else {
             words.join("; ")
         }
@@ -543,7 +554,8 @@ impl Nodes {
 
 #[cfg(test)]
 impl Nodes {
-    /// Node 1 alone, which is this program. To ask it panics, because no operator is connected.
+    /// A cluster with only node 1, which runs `program`. Querying it panics, because no operator is
+    /// connected.
     pub(crate) fn of(program: tokio::process::Command, slack: Duration) -> Self {
         let mut nodes = Self {
             children: BTreeMap::new(),
@@ -551,9 +563,9 @@ impl Nodes {
             operator: None,
             retired: Costs::default(),
             last_counters: BTreeMap::new(),
-            fallen: BTreeMap::new(),
+            crashed: BTreeMap::new(),
             stopped: BTreeMap::new(),
-            folder: Folder::new(&std::env::temp_dir(), "xtask-alone").expect("a folder"),
+            directory: TempDir::new(&std::env::temp_dir(), "xtask-alone").expect("a folder"),
             hosts: Hosts::default(),
             name: "alone".to_owned(),
             slack,
@@ -563,7 +575,7 @@ impl Nodes {
         nodes
     }
 
-    /// One more node of that kind.
+    /// Adds another such node.
     fn and(&mut self, node: NodeId, program: tokio::process::Command) {
         let [config, log] = ["no-configuration", "/dev/null"].map(Path::new);
         let child = Child::start(node.0, program, config, log).expect("it can be run");

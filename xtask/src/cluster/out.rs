@@ -1,6 +1,6 @@
-//! Folders of clusters and reports.
+//! Directories of clusters and reports.
 
-use super::folder::Folder;
+use super::directory::TempDir;
 use crate::{
     exit_status::{one_line, refusal},
     quoted::quoted,
@@ -22,15 +22,15 @@ pub(super) fn source() -> Option<&'static Path> {
     built.filter(|root| root.join("Cargo.toml").exists())
 }
 
-/// The root of this source tree, or else the current folder.
+/// The root of this source tree, or else the current directory.
 pub(crate) fn root() -> PathBuf {
     source().unwrap_or(Path::new(".")).to_owned()
 }
 
-/// The variable that names the folder of builds, for cargo too.
+/// The environment variable that sets cargo's build directory.
 const TARGET: &str = "CARGO_TARGET_DIR";
 
-/// The folder of everything that is built, measured or drawn.
+/// The directory for all build output, measurements and charts.
 pub(crate) fn target() -> PathBuf {
     let (here, tree) = here_and_tree();
     target_in(&here, &tree, env::var_os(TARGET))
@@ -48,79 +48,79 @@ fn here_and_tree() -> (PathBuf, PathBuf) {
     (here, tree.canonicalize().unwrap_or(tree))
 }
 
-/// The folder that is `named`. Without one it is in the source tree when the tool is [used there](tree_in_use), otherwise in
-/// the current folder.
+/// The directory `named`, if given. Otherwise `target` in the source tree if the tool is
+/// [used there](tree_in_use), or else in the current directory.
 fn target_in(here: &Path, tree: &Path, named: Option<OsString>) -> PathBuf {
-    match named.filter(|folder| !folder.is_empty()) {
-        Some(folder) => here.join(folder),
+    match named.filter(|directory| !directory.is_empty()) {
+        Some(directory) => here.join(directory),
         None if here.starts_with(tree) => tree.join("target"),
         None => here.join("target"),
     }
 }
 
-/// The folder of reports, and of clusters while they run. It is beside the build, not under `/tmp`, which may
-/// be in memory.
+/// The directory of reports, and of clusters while they run. It is beside the build, not under
+/// `/tmp`, which may be in memory.
 pub(crate) fn parent() -> PathBuf {
     target().join("cluster")
 }
 
-/// Makes a folder in [`target`].
+/// Makes a directory in [`target`].
 ///
 /// # Errors
-/// A refusal with the way out, for the source may be read-only.
-pub(crate) fn make(folder: &Path) -> anyhow::Result<()> {
-    let made = fs::create_dir_all(folder);
-    made.map_err(|error| elsewhere(format!("cannot make {}: {error}", folder.display())))
+/// A refusal that names the remedy, because the source tree may be read-only.
+pub(crate) fn make(directory: &Path) -> anyhow::Result<()> {
+    let made = fs::create_dir_all(directory);
+    made.map_err(|error| elsewhere(format!("cannot create {}: {error}", directory.display())))
 }
 
-/// Makes sure that nodes can keep their files under `parent`. With `durable` these include their logs.
+/// Checks that nodes can store their files under `parent`, including their logs if `durable`.
 ///
 /// # Errors
-/// A refusal with the way out.
+/// A refusal that names the remedy.
 pub(super) fn try_out(parent: &Path, durable: bool) -> anyhow::Result<()> {
     make(parent)?;
-    let tried = Folder::new(parent, "try").and_then(|folder| {
-        keeps_rights(folder.path())?;
+    let tried = TempDir::new(parent, "try").and_then(|directory| {
+        keeps_rights(directory.path())?;
         match durable {
-            // Folders that virtual machines share cannot do that.
-            true => File::open(folder.path())?
+            // Shared directories of virtual machines may not support this.
+            true => File::open(directory.path())?
                 .sync_all()
-                .with_context(|| format!("syncing {}", folder.path().display())),
+                .with_context(|| format!("syncing {}", directory.path().display())),
             false => Ok(()),
         }
     });
     tried.map_err(|error| elsewhere(one_line(&error)))
 }
 
-/// Others could read the nodes' keys in a folder, which was made for its owner alone, on a file system without access
-/// rights. Nodes refuse such keys.
-fn keeps_rights(folder: &Path) -> anyhow::Result<()> {
-    let mode = fs::metadata(folder)?.permissions().mode() & 0o777;
+/// Checks that a private directory has kept its mode. On a file system without permissions, other
+/// users could read the keys, and nodes reject such keys.
+fn keeps_rights(directory: &Path) -> anyhow::Result<()> {
+    let mode = fs::metadata(directory)?.permissions().mode() & 0o777;
     anyhow::ensure!(
         mode & 0o077 == 0,
-        "{} does not keep access rights: its mode is {mode:o}",
-        folder.display()
+        "{} does not preserve permissions: its mode is {mode:o}",
+        directory.display()
     );
     Ok(())
 }
 
 fn elsewhere(what: String) -> anyhow::Error {
     refusal(format!(
-        "{what}; set {TARGET} to a folder on a local disk, and it is used instead"
+        "{what}; set {TARGET} to a directory on a local disk"
     ))
 }
 
-/// Makes a folder that is not there yet. Where there is one already, its name is followed by a number: two measurements may
-/// begin in the same second.
+/// Creates a new directory. If the name is taken, appends a number: two measurements may start in
+/// the same second.
 ///
 /// # Errors
 /// When it cannot be made.
-pub(super) fn make_new(folder: &Path) -> io::Result<PathBuf> {
-    let mut made = folder.to_owned();
+pub(super) fn make_new(directory: &Path) -> io::Result<PathBuf> {
+    let mut made = directory.to_owned();
     for number in 2.. {
         match fs::create_dir(&made) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                let mut name = folder.as_os_str().to_owned();
+                let mut name = directory.as_os_str().to_owned();
                 name.push(format!("-{number}"));
                 made = name.into();
             }
@@ -130,14 +130,14 @@ pub(super) fn make_new(folder: &Path) -> io::Result<PathBuf> {
     unreachable!("some number is free")
 }
 
-/// The folder given as `--out`.
+/// The directory given as `--out`.
 ///
 /// # Errors
-/// A refusal of `~`, which shells replace only at the beginning of a word: in `--out=~/reports` it is left.
-pub(super) fn folder(given: &Path) -> anyhow::Result<&Path> {
+/// A refusal for a leading `~`, which shells do not expand in `--out=~/reports`.
+pub(super) fn directory(given: &Path) -> anyhow::Result<&Path> {
     match given.to_string_lossy().starts_with('~') {
         true => Err(refusal(format!(
-            "--out {}: only a shell knows `~`: write the whole path",
+            "--out {}: `~` is not expanded: write the whole path",
             given.display()
         ))),
         false => Ok(given),
@@ -154,7 +154,7 @@ pub(crate) fn command_line() -> String {
     line_of(&texts(env::args_os().skip(1)))
 }
 
-/// A path need not be text.
+/// Converts lossily, because a path need not be valid UTF-8.
 fn texts(words: impl Iterator<Item = OsString>) -> Vec<String> {
     words
         .map(|word| word.to_string_lossy().into_owned())
@@ -182,7 +182,7 @@ fn command_of(words: impl Iterator<Item = OsString>, seed: u64) -> String {
     line
 }
 
-/// The current time as the name of a folder: `2026-11-25T03-14-15Z`.
+/// The current time as the name of a directory: `2026-11-25T03-14-15Z`.
 pub(crate) fn utc_now() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     utc(now.map_or(0, |since| since.as_secs()))
@@ -233,36 +233,36 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_others_can_read_holds_no_keys() {
-        let folder = Folder::new(&env::temp_dir(), "xtask-rights").expect("a folder");
-        keeps_rights(folder.path()).expect("it is for its owner");
+    fn a_directory_that_others_can_read_holds_no_keys() {
+        let directory = TempDir::new(&env::temp_dir(), "xtask-rights").expect("a folder");
+        keeps_rights(directory.path()).expect("it is for its owner");
         let fixed = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(folder.path(), fixed).expect("it has rights");
-        let error = keeps_rights(folder.path()).expect_err("as on FAT");
+        fs::set_permissions(directory.path(), fixed).expect("it has rights");
+        let error = keeps_rights(directory.path()).expect_err("as on FAT");
         assert!(error.to_string().ends_with("its mode is 755"), "{error}");
     }
 
     #[test]
-    fn measurements_that_begin_in_the_same_second_have_folders_of_their_own() {
-        let parent = Folder::new(&env::temp_dir(), "xtask-second").expect("a folder");
-        let folder = parent.path().join("2026-12-24T21-11-05Z");
+    fn measurements_that_begin_in_the_same_second_have_directories_of_their_own() {
+        let parent = TempDir::new(&env::temp_dir(), "xtask-second").expect("a folder");
+        let directory = parent.path().join("2026-12-24T21-11-05Z");
         for end in ["", "-2", "-3"] {
-            let made = make_new(&folder).expect("the parent is ours");
+            let made = make_new(&directory).expect("the parent is ours");
             let name = format!("2026-12-24T21-11-05Z{end}");
             assert_eq!(made, parent.path().join(name));
             assert!(made.is_dir());
         }
-        assert!(make_new(&folder.join("no/parent")).is_err());
+        assert!(make_new(&directory.join("no/parent")).is_err());
     }
 
     #[test]
     fn a_home_that_no_shell_has_replaced_is_refused() {
         for given in ["~/reports", "~", "~me/x"] {
-            let error = folder(given.as_ref()).expect_err(given).to_string();
+            let error = directory(given.as_ref()).expect_err(given).to_string();
             assert!(error.ends_with("write the whole path"), "{error}");
         }
         let given = Path::new("./~");
-        assert_eq!(folder(given).expect("it says where"), given);
+        assert_eq!(directory(given).expect("it says where"), given);
     }
 
     #[test]

@@ -27,13 +27,15 @@ use consensus_core::{
 };
 use std::time::Duration;
 
-/// A cluster that does not serve after this time, the slack of its links and its first elections, never will.
-const SERVES_WITHIN: Duration = Duration::from_secs(15);
-/// Default time for which a client waits for an answer, without the slack of the links.
+/// Timeout for a cluster to start serving, in addition to the slack of the links and the first
+/// elections.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The default client timeout, excluding the slack of the links.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of nodes without `--nodes` and `--regions`.
 const NODES: u16 = 3;
-/// A lease needs an election timeout of so many round trips, so that it is renewed before it expires.
+/// A lease needs an election timeout of this many round trips, so that it is renewed before it
+/// expires.
 const LEASE_ROUND_TRIPS: u32 = 4;
 /// A baseline measures for no longer than this, because its figures are steady.
 const BASELINE_MEASURED: Duration = Duration::from_secs(2);
@@ -49,7 +51,7 @@ pub(crate) struct Plan {
     pub(crate) options: Options,
     /// Index of the repetition, from 0. Repetitions of different algorithms are interleaved.
     pub(crate) repetition: u32,
-    /// Nodes on which operations work: all, except those that only coordinate.
+    /// Nodes that hold data, excluding those that only coordinate.
     pub(crate) nodes: u16,
     /// Where the coordinator runs.
     pub(crate) coordinator: Coordinator,
@@ -61,33 +63,33 @@ pub(crate) struct Plan {
     pub(crate) clients: u32,
     /// The locations over which they are spread; empty if they have none.
     pub(crate) sites: Vec<Site>,
-    /// The settings with which the same is also measured at other values.
+    /// The settings that this command sweeps over.
     pub(crate) swept: Vec<Setting>,
     /// Operations per second of an open loop.
     pub(crate) rate: Option<f64>,
-    /// The operations.
+    /// The operation mix.
     pub(crate) workload: Workload,
-    /// What is measured.
+    /// Warm-up, measurement time and client timeout.
     pub(crate) window: Window,
-    /// Whether clients wait longer for an answer where links are long: unless they were told how long.
+    /// Whether the client timeout scales with the links, which it does without `--timeout`.
     pub(crate) waits_for_links: bool,
     /// Whether an acknowledged operation is on disk.
     pub(crate) durability: Durability,
     /// Emulated links, as given.
     pub(crate) link: Option<String>,
-    /// The same for each node, with the regions.
+    /// The link commands for each node, including regions.
     pub(crate) links: Links,
     /// Bytes of commands between two snapshots.
     pub(crate) snapshot_bytes: u64,
     /// The shortest election timeout; none when it follows the round trip.
     pub(crate) election_timeout: Option<Duration>,
-    /// Threads of a node besides that of its disk, as configured; see [`Plan::workers`].
+    /// Worker threads per node, as configured; see [`Plan::workers`].
     pub(crate) workers: usize,
-    /// How long a node polls for more before it sleeps, if it does.
+    /// How long a node busy-polls before it sleeps, if at all.
     pub(crate) idle_poll: Option<Duration>,
-    /// Whether commands are carried out apart from the protocol.
+    /// Whether commands are applied on a separate task.
     pub(crate) apply_apart: bool,
-    /// How long operations wait for others.
+    /// How long operations are delayed for batching.
     pub(crate) commit_delay: Option<Duration>,
     /// The faults and their moments.
     pub(crate) faults: Schedule,
@@ -135,8 +137,8 @@ impl Plan {
         (self.clients - site as u32).div_ceil(self.sites.len() as u32)
     }
 
-    /// Threads of a node besides that of its disk; zero: one per core. Nodes on one machine share its cores:
-    /// with more threads than cores they would wake each other without benefit.
+    /// Worker threads per node; zero means one per core. Local nodes share the machine's cores, and
+    /// more threads than cores would only add wake-ups.
     pub(crate) fn workers(&self) -> usize {
         if self.workers == 0 && self.is_local() {
             return (cores() as usize / usize::from(self.processes())).max(1);
@@ -153,11 +155,12 @@ impl Plan {
         plan
     }
 
-    /// The time within which a cluster whose links have this slack serves, if it ever will.
-    pub(crate) fn serves_within(&self, slack: Duration) -> Duration {
-        // Nodes wait up to twice the shortest time-out for a leader, and as long again after a split vote.
+    /// The timeout for a cluster to start serving, given the slack of its links.
+    pub(crate) fn startup_timeout(&self, slack: Duration) -> Duration {
+        // Nodes wait up to twice the minimum timeout for a leader, and as long again after a split
+        // vote.
         let elections = 4 * self.election_timeout.unwrap_or_default();
-        SERVES_WITHIN + slack + elections
+        STARTUP_TIMEOUT + slack + elections
     }
 
     /// How the data is split.
@@ -188,7 +191,7 @@ impl Plan {
             name.push_str(&format!(", {}: {value}", setting.label()));
         }
         if let Some(rate) = self.rate {
-            // A search tries many.
+            // A search tries many rates.
             name.push_str(&format!(", {rate:.0} /s"));
         }
         match self.repetition {
@@ -198,10 +201,10 @@ impl Plan {
     }
 }
 
-/// The algorithms that can be measured with `--groups` or `--shards`. Of `all`, the others are left out.
+/// The algorithms that support `--groups` or `--shards`. With `all`, the others are skipped.
 ///
 /// # Errors
-/// A refusal when an algorithm that was named cannot.
+/// A refusal if an explicitly named algorithm does not.
 pub(crate) fn that_split(
     flags: &ClusterFlags,
     algorithms: &[&'static str],
@@ -367,13 +370,13 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
     let elects = |name: &&str| has_election_timeout(name, flags.shards);
     if flags.election_timeout.is_some() && !algorithms.iter().any(elects) {
         return Err(refusal(format!(
-            "--election-timeout is for raft and multipaxos; {} elects nobody by it",
+            "--election-timeout is for raft and multipaxos; {} does not use it",
             algorithms.join(", ")
         )));
     }
     if let Some(delay) = flags.commit_delay.filter(|delay| *delay > COMMIT_DELAY_MAX) {
         return Err(refusal(format!(
-            "--commit-delay {delay:?}: clients would give up before; at most {COMMIT_DELAY_MAX:?}"
+            "--commit-delay {delay:?}: clients would time out; use at most {COMMIT_DELAY_MAX:?}"
         )));
     }
     if flags.clients.len() > 1 && (flags.rate.is_some() || flags.search.is_some()) {
@@ -406,12 +409,12 @@ fn template(
     let faults = Schedule::new(&flags.fault, processes, measured)?;
     if flags.durability == Durability::Memory && faults.restart_nodes() {
         return Err(refusal(
-            "--durability memory keeps nothing: a node that comes back has forgotten its promises, so nothing can be restarted",
+            "--durability memory keeps nothing: a restarted node would have lost its promises, so nothing can be restarted",
         ));
     }
     if flags.durability == Durability::Memory && faults.need_disks() {
         return Err(refusal(
-            "--durability memory keeps nothing: there is no disk that could be broken",
+            "--durability memory keeps nothing: there is no disk to inject faults into",
         ));
     }
     Hosts::allow(hosts, &faults)?;

@@ -46,15 +46,16 @@ pub(super) fn again() -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Whether it was built from the source tree as that is now.
+/// Whether the program was built from the current state of the source tree.
 pub(super) fn is_current() -> bool {
-    // What `cargo xtask` starts it has just built.
+    // `cargo xtask` has just built the program that it starts.
     let package = env::var_os("CARGO_MANIFEST_DIR");
     package.is_some_and(|package| package == env!("CARGO_MANIFEST_DIR"))
         || env::current_exe().is_ok_and(|program| is_newest(&program))
 }
 
-/// Whether cargo's list of sources is beside the program, which a copy does not have, and none of them is younger.
+/// Whether cargo's dependency file is next to the program, which is not true of a copy, and no
+/// source in it is newer than the program.
 fn is_newest(program: &Path) -> bool {
     let mut list = program.as_os_str().to_owned();
     list.push(".d");
@@ -72,8 +73,7 @@ fn is_newest(program: &Path) -> bool {
     })
 }
 
-/// Whether this is a source tree that stays at one commit: cargo has fetched it, to install the program or to build
-/// another one with it.
+/// Whether this is one of cargo's git checkouts, which stay at one commit.
 pub(super) fn is_fetched(source: &Path) -> bool {
     // `git/checkouts/REPOSITORY/COMMIT`
     let all = source.ancestors().nth(2);
@@ -83,14 +83,14 @@ pub(super) fn is_fetched(source: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::folder::Folder;
+    use crate::cluster::directory::TempDir;
     use std::time::{Duration, SystemTime};
 
     #[test]
     fn a_copy_or_a_program_older_than_its_source_is_not_current() {
-        let folder = Folder::new(&env::temp_dir(), "xtask-built").expect("a folder");
+        let directory = TempDir::new(&env::temp_dir(), "xtask-built").expect("a folder");
         let names = ["program", "program.old", "a source.rs"];
-        let [program, copy, source] = &names.map(|name| folder.path().join(name));
+        let [program, copy, source] = &names.map(|name| directory.path().join(name));
         let date = |file: &Path, seconds| {
             let file = fs::File::create(file).expect("the folder is ours");
             let moment = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
@@ -98,7 +98,7 @@ mod tests {
         };
         let listed = source.to_str().expect("it is text").replace(' ', "\\ ");
         let list = format!("program: {listed}\n");
-        fs::write(folder.path().join("program.d"), list).expect("the folder is ours");
+        fs::write(directory.path().join("program.d"), list).expect("the folder is ours");
         date(source, 10);
         date(program, 20);
         date(copy, 20);
@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn a_rebuilt_program_is_not_started() {
-        let folder = Folder::new(&env::temp_dir(), "xtask-rebuilt").expect("a folder");
-        let [program, rebuilt] = ["program", "rebuilt"].map(|name| folder.path().join(name));
+        let directory = TempDir::new(&env::temp_dir(), "xtask-rebuilt").expect("a folder");
+        let [program, rebuilt] = ["program", "rebuilt"].map(|name| directory.path().join(name));
         fs::write(&program, "old").expect("the folder is ours");
         fs::write(&rebuilt, "new").expect("the folder is ours");
         let first = OnceLock::new();

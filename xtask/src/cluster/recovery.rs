@@ -1,6 +1,6 @@
-//! Phases of a recovery after a fault: a survivor notices it, another node leads, an operation is done, the
-//! failed node has caught up. The phases are observed by polling the nodes, not derived from configured
-//! time-outs.
+//! Measures the phases of recovery from a fault: a survivor detects it, a new leader is elected, an
+//! operation commits, and the failed node catches up. The phases are observed by polling the nodes,
+//! not derived from configured timeouts.
 
 use super::load::{Away, Outages};
 use crate::node::{GroupInspection, Inspection};
@@ -18,21 +18,20 @@ use tokio::{
 };
 
 /// Interval at which every node is polled.
-const EVERY: Duration = Duration::from_millis(4);
-/// Time limit for an answer. A node that is stopped or gone does not answer, and must not delay the polling
-/// of others.
-const ANSWER_WITHIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
+/// Timeout for a response. A paused or dead node must not delay the polling of others.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What one node said of a group, and when that arrived, since the start of the run.
+/// One node's view of a group, and its arrival time since the start of the run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Sample {
     pub(crate) at: Duration,
     pub(crate) node: NodeId,
     pub(crate) leader: Option<u16>,
     pub(crate) applied: u64,
 }
 
-impl Seen {
+impl Sample {
     fn of(node: NodeId, at: Duration, group: GroupInspection) -> Self {
         Self {
             at,
@@ -45,34 +44,34 @@ impl Seen {
 
 /// Observations of one group after one fault.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-struct Course {
+struct Timeline {
     struck: Duration,
     targets: Vec<NodeId>,
     /// The leader before the fault.
     before: Option<u16>,
     /// Survivors that were seen to follow it.
     followers: SortedSet<NodeId>,
-    /// When a survivor followed another leader, or none any more.
+    /// When a survivor first reported a different leader, or none.
     noticed: Option<Duration>,
-    /// When a survivor led.
+    /// When a survivor became leader.
     elected: Option<Duration>,
-    /// When the targets were back, and the index that the others had applied then.
+    /// When the targets came back, and the index that the others had applied by then.
     returned: Option<(Duration, Option<u64>)>,
     /// Targets that have not caught up yet.
     behind: Vec<NodeId>,
     caught_up: Option<Duration>,
 }
 
-impl Course {
+impl Timeline {
     /// Processes one node's answer.
-    fn see(&mut self, seen: Seen) {
+    fn see(&mut self, seen: Sample) {
         let survivor = !self.targets.contains(&seen.node);
         if survivor && self.before.is_some() {
             let leader = seen.leader;
             if leader == self.before {
                 self.followers.insert(seen.node);
             }
-            // A node that has just been restarted knows no leader, and has not lost one.
+            // A freshly restarted node knows no leader, but has not lost one.
             let has_lost_it = leader.is_some() || self.followers.contains(&seen.node);
             if self.noticed.is_none() && leader != self.before && has_lost_it {
                 self.noticed = Some(seen.at);
@@ -85,7 +84,7 @@ impl Course {
             return;
         };
         match target {
-            // A service that counts no entries says zero: no answer will show that the targets have caught up.
+            // A service without log entries reports zero, so catching up cannot be observed.
             None if survivor && seen.applied == 0 => self.returned = None,
             None if survivor => *target = Some(seen.applied),
             Some(target) if seen.applied >= *target => {
@@ -98,27 +97,27 @@ impl Course {
         }
     }
 
-    /// The course of a fault for all groups together: each phase ends when it has ended in every group.
-    fn of_all<'a>(courses: impl Iterator<Item = &'a Self>) -> Option<Self> {
-        let courses: Vec<_> = courses.collect();
-        // Groups whose leader was not hit go on as before.
-        let hit = |course: &&&Self| {
-            let is_target = |leader| course.targets.contains(&NodeId(leader));
-            course.before.is_some_and(is_target) || course.noticed.is_some()
+    /// Combines the observations of all groups: a phase ends when it has ended in every group.
+    fn of_all<'a>(timelines: impl Iterator<Item = &'a Self>) -> Option<Self> {
+        let timelines: Vec<_> = timelines.collect();
+        // Groups whose leader was not hit are unaffected.
+        let hit = |timeline: &&&Self| {
+            let is_target = |leader| timeline.targets.contains(&NodeId(leader));
+            timeline.before.is_some_and(is_target) || timeline.noticed.is_some()
         };
-        let hit: Vec<_> = courses.iter().filter(hit).copied().collect();
+        let hit: Vec<_> = timelines.iter().filter(hit).copied().collect();
         Some(Self {
-            noticed: last(&hit, |course| course.noticed),
-            elected: last(&hit, |course| course.elected),
-            caught_up: last(&courses, |course| course.caught_up),
-            ..(*courses.first()?).clone()
+            noticed: last(&hit, |timeline| timeline.noticed),
+            elected: last(&hit, |timeline| timeline.elected),
+            caught_up: last(&timelines, |timeline| timeline.caught_up),
+            ..(*timelines.first()?).clone()
         })
     }
 
     fn recovery(&self, outage: Option<Duration>, resolution: Duration) -> Option<Recovery> {
         let ms = |span: Duration| span.as_secs_f64() * 1000.0;
         let back = outage.map(|outage| self.struck + outage);
-        // The node that answered an operation led by then, even if it was polled later.
+        // A node that completed an operation was leader by then, even if it was polled later.
         let by = |moment: Option<Duration>| {
             let moment = moment?.max(self.struck);
             Some(back.map_or(moment, |back| moment.min(back)))
@@ -140,8 +139,8 @@ impl Course {
 }
 
 /// The last of these moments; none while one has not come.
-fn last(courses: &[&Course], moment: fn(&Course) -> Option<Duration>) -> Option<Duration> {
-    let moments: Option<Vec<_>> = courses.iter().map(|course| moment(course)).collect();
+fn last(timelines: &[&Timeline], moment: fn(&Timeline) -> Option<Duration>) -> Option<Duration> {
+    let moments: Option<Vec<_>> = timelines.iter().map(|timeline| moment(timeline)).collect();
     moments?.into_iter().max()
 }
 
@@ -149,21 +148,22 @@ fn last(courses: &[&Course], moment: fn(&Course) -> Option<Duration>) -> Option<
 #[derive(Debug, Default)]
 struct State {
     /// For each fault and group.
-    courses: BTreeMap<(usize, u32), Course>,
-    /// The longest time between two answers of a node.
+    timelines: BTreeMap<(usize, u32), Timeline>,
+    /// The longest gap between two responses of a node.
     gap: Duration,
 }
 
 impl State {
     /// Whether any phase is still open.
     fn is_waiting(&self, outages: &Outages) -> bool {
-        self.courses.iter().any(|((fault, _), course)| {
-            !outages.is_back(*fault) || (course.returned.is_some() && course.caught_up.is_none())
+        self.timelines.iter().any(|((fault, _), timeline)| {
+            !outages.is_back(*fault)
+                || (timeline.returned.is_some() && timeline.caught_up.is_none())
         })
     }
 }
 
-/// Polls the nodes from a fault until its recovery is complete. Dropping it ends that.
+/// Polls the nodes from a fault until recovery is complete. Dropping it stops the polling.
 pub(crate) struct Watcher {
     operator: Arc<Client>,
     nodes: Vec<NodeId>,
@@ -191,7 +191,8 @@ impl Watcher {
         }
     }
 
-    /// A fault has hit `targets` at `struck`; `before` led the groups until then.
+    /// Records that a fault hit `targets` at time `struck`. `before` holds the groups' leaders
+    /// until then.
     pub(crate) fn struck(
         &mut self,
         fault: usize,
@@ -199,35 +200,35 @@ impl Watcher {
         targets: Vec<NodeId>,
         before: &BTreeMap<u32, NodeId>,
     ) {
-        let course = Course {
+        let timeline = Timeline {
             struck,
             targets,
-            ..Course::default()
+            ..Timeline::default()
         };
         let led = before
             .iter()
             .map(|(group, leader)| (*group, Some(leader.0)));
-        // A node that has one group alone calls it 0.
+        // A node with a single group reports it as group 0.
         let unled = before.is_empty().then_some((0, None));
-        let courses = led.chain(unled).map(|(group, before)| {
-            let course = Course {
+        let timelines = led.chain(unled).map(|(group, before)| {
+            let timeline = Timeline {
                 before,
-                ..course.clone()
+                ..timeline.clone()
             };
-            ((fault, group), course)
+            ((fault, group), timeline)
         });
-        lock(&self.state).courses.extend(courses);
+        lock(&self.state).timelines.extend(timelines);
         self.ask();
     }
 
-    /// The targets of a fault work again.
+    /// Records that a fault's targets are back.
     pub(crate) fn returned(&mut self, fault: usize) {
         let at = self.began.elapsed();
         let mut state = lock(&self.state);
-        let courses = state.courses.range_mut((fault, 0)..(fault + 1, 0));
-        for (_, course) in courses.filter(|(_, course)| !course.targets.is_empty()) {
-            course.returned = Some((at, None));
-            course.behind.clone_from(&course.targets);
+        let timelines = state.timelines.range_mut((fault, 0)..(fault + 1, 0));
+        for (_, timeline) in timelines.filter(|(_, timeline)| !timeline.targets.is_empty()) {
+            timeline.returned = Some((at, None));
+            timeline.behind.clone_from(&timeline.targets);
         }
         drop(state);
         self.ask();
@@ -257,7 +258,7 @@ impl Watcher {
 }
 
 impl Drop for Watcher {
-    /// Also when the run breaks off: the nodes are gone then, and another run begins.
+    /// Also runs if the run is aborted, when its nodes are gone and another run begins.
     fn drop(&mut self) {
         if let Some(asking) = &self.asking {
             asking.abort();
@@ -273,20 +274,21 @@ async fn ask(
     state: Arc<Mutex<State>>,
     began: Instant,
 ) {
-    let mut ticks = interval(EVERY);
+    let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = None::<Duration>;
-    let mut rests = false;
+    let mut is_idle = false;
     loop {
         ticks.tick().await;
         let waits = lock(&state).is_waiting(&outages);
-        if !waits && rests {
+        if !waits && is_idle {
             last = None;
             continue;
         }
-        // One more poll after the end: the last answer may be older than the events that ended the recovery.
-        rests = !waits;
-        let text = operator.inspect(node, ANSWER_WITHIN).await;
+        // Poll once more at the end: the last response may predate the events that completed the
+        // recovery.
+        is_idle = !waits;
+        let text = operator.inspect(node, RESPONSE_TIMEOUT).await;
         let at = began.elapsed();
         let look = text
             .ok()
@@ -300,11 +302,11 @@ async fn ask(
                 }
                 let groups = look.groups().into_iter();
                 let seen: BTreeMap<_, _> = groups
-                    .map(|group| (group.group, Seen::of(node, at, group)))
+                    .map(|group| (group.group, Sample::of(node, at, group)))
                     .collect();
-                for ((_, group), course) in &mut state.courses {
+                for ((_, group), timeline) in &mut state.timelines {
                     if let Some(seen) = seen.get(group) {
-                        course.see(*seen);
+                        timeline.see(*seen);
                     }
                 }
             }
@@ -317,14 +319,14 @@ async fn ask(
 pub(crate) struct Recoveries(Arc<Mutex<State>>);
 
 impl Recoveries {
-    /// The recovery from a fault; `away` is when it interrupted service.
+    /// The recovery from a fault; `away` is the outage that it caused.
     pub(crate) fn of(&self, fault: usize, away: Option<Away>) -> Option<Recovery> {
         let state = lock(&self.0);
-        let courses = state.courses.range((fault, 0)..(fault + 1, 0));
-        let mut course = Course::of_all(courses.map(|(_, course)| course))?;
-        // Service goes on for a while after the beginning of a restart or of a change of members.
-        course.struck = away.map_or(course.struck, |away| away.since);
-        course.recovery(away.map(|away| away.lasted), state.gap)
+        let timelines = state.timelines.range((fault, 0)..(fault + 1, 0));
+        let mut timeline = Timeline::of_all(timelines.map(|(_, timeline)| timeline))?;
+        // A restart or membership change interrupts service only after a delay.
+        timeline.struck = away.map_or(timeline.struck, |away| away.since);
+        timeline.recovery(away.map(|away| away.lasted), state.gap)
     }
 }
 
@@ -340,8 +342,8 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const fn seen(at: u64, node: u16, leader: Option<u16>, applied: u64) -> Seen {
-        Seen {
+    const fn seen(at: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
+        Sample {
             at: ms(at),
             node: NodeId(node),
             leader,
@@ -349,32 +351,32 @@ mod tests {
         }
     }
 
-    fn struck() -> Course {
-        Course {
+    fn struck() -> Timeline {
+        Timeline {
             struck: ms(100),
             targets: vec![NodeId(1)],
             before: Some(1),
-            ..Course::default()
+            ..Timeline::default()
         }
     }
 
     #[test]
     fn an_outage_is_the_sum_of_its_parts() {
-        let mut course = struck();
+        let mut timeline = struck();
         for said in [
             // An answer of the target itself does not count.
             seen(105, 1, None, 0),
             seen(110, 2, Some(1), 7),
-            // Another fault had ended this one, and it has just started.
+            // Another fault had killed this node, which has just restarted.
             seen(115, 4, None, 0),
             seen(120, 3, Some(1), 7),
             seen(150, 3, None, 7),
             seen(160, 2, Some(3), 7),
             seen(165, 3, Some(3), 7),
         ] {
-            course.see(said);
+            timeline.see(said);
         }
-        let recovery = course.recovery(Some(ms(90)), ms(5)).expect("it was seen");
+        let recovery = timeline.recovery(Some(ms(90)), ms(5)).expect("it was seen");
         assert_eq!(recovery.detect_ms, Some(50.0));
         assert_eq!(recovery.elect_ms, Some(15.0));
         assert_eq!(recovery.commit_ms, Some(25.0));
@@ -383,53 +385,54 @@ mod tests {
 
     #[test]
     fn who_answered_an_operation_led_by_then() {
-        let mut course = struck();
-        course.see(seen(150, 3, Some(3), 7));
-        let recovery = course.recovery(Some(ms(40)), ms(5)).expect("it was seen");
+        let mut timeline = struck();
+        timeline.see(seen(150, 3, Some(3), 7));
+        let recovery = timeline.recovery(Some(ms(40)), ms(5)).expect("it was seen");
         let parts = (recovery.detect_ms, recovery.elect_ms, recovery.commit_ms);
         assert_eq!(parts, (Some(40.0), Some(0.0), Some(0.0)));
     }
 
     #[test]
     fn whoever_is_back_has_caught_up_with_what_the_others_had_then() {
-        let mut course = struck();
-        course.see(seen(150, 3, Some(3), 500));
-        course.returned = Some((ms(1_000), None));
-        course.behind = vec![NodeId(1)];
+        let mut timeline = struck();
+        timeline.see(seen(150, 3, Some(3), 500));
+        timeline.returned = Some((ms(1_000), None));
+        timeline.behind = vec![NodeId(1)];
         // The target's own answer does not show how far the others are.
-        course.see(seen(1_001, 1, None, 0));
-        course.see(seen(1_002, 2, Some(3), 900));
-        course.see(seen(1_010, 1, Some(3), 899));
-        assert_eq!(course.caught_up, None);
-        course.see(seen(1_020, 1, Some(3), 950));
-        let recovery = course.recovery(Some(ms(90)), ms(5)).expect("it was seen");
+        timeline.see(seen(1_001, 1, None, 0));
+        timeline.see(seen(1_002, 2, Some(3), 900));
+        timeline.see(seen(1_010, 1, Some(3), 899));
+        assert_eq!(timeline.caught_up, None);
+        timeline.see(seen(1_020, 1, Some(3), 950));
+        let recovery = timeline.recovery(Some(ms(90)), ms(5)).expect("it was seen");
         assert_eq!(recovery.catch_up_ms, Some(20.0));
     }
 
     /// Nodes of paxos, twophase and threephase count no applied entries.
     #[test]
     fn where_no_entries_are_counted_nothing_is_caught_up_with() {
-        let mut course = struck();
-        course.returned = Some((ms(1_000), None));
-        course.behind = vec![NodeId(1)];
-        course.see(seen(1_001, 2, Some(3), 0));
-        course.see(seen(1_010, 1, Some(3), 0));
-        assert_eq!((course.caught_up, course.returned), (None, None));
+        let mut timeline = struck();
+        timeline.returned = Some((ms(1_000), None));
+        timeline.behind = vec![NodeId(1)];
+        timeline.see(seen(1_001, 2, Some(3), 0));
+        timeline.see(seen(1_010, 1, Some(3), 0));
+        assert_eq!((timeline.caught_up, timeline.returned), (None, None));
     }
 
     #[test]
     fn a_phase_ends_when_it_has_ended_in_every_group_that_was_hit() {
-        let other = Course {
+        let other = Timeline {
             before: Some(2),
             ..struck()
         };
-        let mut courses = [struck(), struck(), other];
-        courses[0].see(seen(150, 3, Some(3), 7));
-        let course = |courses: &[Course]| Course::of_all(courses.iter()).expect("there are some");
-        assert_eq!(course(&courses).elected, None, "one has no leader yet");
-        courses[1].see(seen(170, 2, Some(2), 7));
-        courses[2].see(seen(180, 2, Some(2), 7));
-        let all = course(&courses);
+        let mut timelines = [struck(), struck(), other];
+        timelines[0].see(seen(150, 3, Some(3), 7));
+        let timeline =
+            |timelines: &[Timeline]| Timeline::of_all(timelines.iter()).expect("there are some");
+        assert_eq!(timeline(&timelines).elected, None, "one has no leader yet");
+        timelines[1].see(seen(170, 2, Some(2), 7));
+        timelines[2].see(seen(180, 2, Some(2), 7));
+        let all = timeline(&timelines);
         assert_eq!((all.noticed, all.elected), (Some(ms(170)), Some(ms(170))));
     }
 

@@ -1,8 +1,8 @@
-//! `--search`: the highest rate of an open loop at which the 99th percentile stays within a bound, then the
-//! latency at shares of it.
+//! `--search`: finds the highest open-loop rate at which the 99th percentile stays within a bound,
+//! then measures the latency at fractions of that rate.
 
 use super::{
-    figures::broken_off,
+    figures::aborted_run,
     measure::{self, Job},
     plan::Plan,
 };
@@ -22,9 +22,9 @@ const STEP_WARMUP: Duration = Duration::from_secs(1);
 const STEPS: usize = 9;
 /// The search ends when the ratio between a rate that holds and one that does not is below this.
 const CLOSE: f64 = 1.06;
-/// The result is tried again at full length, and when it does not hold, a rate that is lower by this factor.
+/// The result is verified with a full-length run. If it fails, the rate is lowered by this factor.
 const LOWER: f64 = 1.05;
-/// A rate does not hold when a larger share of its transactions is aborted: what is rolled back is not done.
+/// A rate does not hold if a larger fraction of its transactions abort.
 const ABORTED: f64 = 0.02;
 /// Shares of the searched rate, in per cent, at which latency is measured.
 const SHARES: [u32; 3] = [90, 70, 50];
@@ -55,8 +55,8 @@ impl Bisection {
         }
     }
 
-    /// Begins at the result of the short steps, and looks for no higher one. Each run takes long, so it goes down in few steps,
-    /// and then up again to the limit. Some rate is found if any holds.
+    /// Starts at the result of the short steps, and never goes higher. Full-length runs are slow,
+    /// so it descends in growing steps and then bisects. Finds a rate if any holds.
     fn at_full_length(found: f64) -> Self {
         Self {
             begin: found,
@@ -73,7 +73,7 @@ impl Bisection {
             _ if self.left == 0 => return None,
             (None, None) => self.begin,
             (Some(held), None) => held * self.up,
-            // Low rates are whole numbers, so that a slightly lower one may be the same.
+            // Low rates are rounded to whole numbers, so a slightly lower one may be equal.
             (None, Some(broke)) if rounded(broke / self.down) < broke => broke / self.down,
             (None, Some(broke)) => broke / 2.0,
             (Some(held), Some(broke)) if broke / held <= CLOSE => return None,
@@ -105,17 +105,17 @@ fn rounded(rate: f64) -> f64 {
 
 /// Results of a search.
 pub(crate) struct Searched {
-    /// The closed loop with which it begins, the run at the rate that was found, and those at its shares. A run that
-    /// breaks a safety property or breaks off ends the search, and is the last one.
+    /// The initial closed-loop run, the run at the rate found, and those at its fractions. A run
+    /// that violates safety or is aborted ends the search, and comes last.
     pub(crate) runs: Vec<Run>,
     /// The rates that were tried, and the result.
     pub(crate) search: Search,
-    /// Why the last run broke off.
+    /// Why the last run was aborted.
     pub(crate) error: Option<anyhow::Error>,
 }
 
-/// A run that did not come to an end.
-struct BrokenOff {
+/// An aborted run.
+struct AbortedRun {
     rate: Option<f64>,
     window: Window,
     share: Option<u32>,
@@ -135,7 +135,7 @@ pub(crate) async fn run(job: &Job<'_>, bound: Duration) -> Searched {
     search(job.plan, contract, bound, measure).await
 }
 
-/// The same with any way to measure a plan.
+/// Like [`run`], with a custom function to measure a plan.
 async fn search(
     plan: &Plan,
     contract: Contract,
@@ -155,7 +155,7 @@ async fn search(
     };
     let Searched { runs, search, .. } = &mut searched;
     if let Err(broken) = measure_all(plan, runs, search, measure).await {
-        let BrokenOff {
+        let AbortedRun {
             rate,
             window,
             share,
@@ -166,7 +166,7 @@ async fn search(
             window,
             ..plan.clone()
         };
-        let run = broken_off(&plan, contract, &one_line(&error));
+        let run = aborted_run(&plan, contract, &one_line(&error));
         // A share is measured after the search has its result.
         if let (Some(rate), None) = (rate, share) {
             search.steps.push(judged(&run, rate, search.bound_us));
@@ -183,7 +183,7 @@ async fn measure_all(
     runs: &mut Vec<Run>,
     search: &mut Search,
     measure: impl AsyncFn(Plan) -> anyhow::Result<Run>,
-) -> Result<(), BrokenOff> {
+) -> Result<(), AbortedRun> {
     let at = async |rate, window, share| {
         let plan = Plan {
             rate,
@@ -192,7 +192,7 @@ async fn measure_all(
         };
         let run = measure(plan).await;
         let run = run.map(|run| Run { share, ..run });
-        run.map_err(|error| BrokenOff {
+        run.map_err(|error| AbortedRun {
             rate,
             window,
             share,
@@ -220,7 +220,7 @@ async fn measure_all(
                 break;
             }
         }
-        // Below a rate that could not be measured there may be one that can.
+        // A lower rate may be measurable even if this one was not.
         bisection.tried(rate, search.steps.last().is_some_and(|step| step.held));
     }
     let Some(found) = bisection.held else {
@@ -234,7 +234,7 @@ async fn measure_all(
         let holds = step.held;
         search.steps.push(step);
         if !run.is_safe() {
-            // A lower rate that held is no result either.
+            // A safety violation also voids any lower rate that held.
             search.rate = None;
             runs.truncate(1);
             runs.push(run);
@@ -242,7 +242,7 @@ async fn measure_all(
         }
         if holds {
             search.rate = Some(rate);
-            // In place of the run at a lower rate, if there was one.
+            // Replace the run at a lower rate, if there was one.
             runs.truncate(1);
             let share = Some(100);
             runs.push(Run { share, ..run });
@@ -288,8 +288,8 @@ fn judged(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
     }
 }
 
-/// Beginnings of reasons for which a run is invalid. Each explains those after it: nodes that lose each other and clients
-/// that are too slow miss the rate too, and the operations of an overloaded system do not add up.
+/// Prefixes of the reasons why a run is invalid, root causes first. Disconnected nodes and starved
+/// clients also miss the rate, and the counts of an overloaded system do not add up.
 const DECIDING: [&str; 6] = [
     "not ",
     "parted: ",
@@ -299,7 +299,7 @@ const DECIDING: [&str; 6] = [
     "rate: ",
 ];
 
-/// Why a run is invalid, in one reason.
+/// The main reason why a run is invalid.
 fn deciding(run: &Run) -> String {
     let reasons = || run.reasons();
     let find = |why: &&str| reasons().find(|reason| reason.starts_with(*why));

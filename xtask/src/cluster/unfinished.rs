@@ -1,4 +1,5 @@
-//! The runs of a measurement that has not ended: an hour's work outlives a Ctrl-C, a broken connection and `kill -9`.
+//! Saves the completed runs of a measurement in progress, so that they survive Ctrl-C, a lost
+//! connection or `kill -9`.
 
 use crate::{exit_status::one_line, output::eshowln, quoted::quoted};
 use bench::report::{self, json::Report};
@@ -7,10 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Not `report.json`: that may be an earlier report, and scripts take it for a whole one.
+/// Not `report.json`, which may hold an earlier report and which scripts assume to be complete.
 const FILE: &str = "unfinished.json";
 
-/// A report of the runs that have ended. When it is dropped, the user is told where it is.
+/// A report of the completed runs. Prints its location when dropped.
 pub(super) struct Unfinished {
     path: PathBuf,
     /// How many runs the file has.
@@ -18,12 +19,12 @@ pub(super) struct Unfinished {
 }
 
 impl Unfinished {
-    pub(super) fn new(folder: &Path) -> Self {
-        let path = folder.join(FILE);
+    pub(super) fn new(directory: &Path) -> Self {
+        let path = directory.join(FILE);
         Self { path, runs: 0 }
     }
 
-    /// Replaces the file. A measurement goes on without it.
+    /// Replaces the file. A failure does not stop the measurement.
     pub(super) fn keep(&mut self, report: &Report) {
         match report::write(&self.path, &report.to_json()) {
             Ok(()) => self.runs = report.runs.len(),
@@ -31,10 +32,10 @@ impl Unfinished {
         }
     }
 
-    /// The whole report is written.
+    /// Removes the file once the full report is written.
     pub(super) fn remove(mut self) {
         self.runs = 0;
-        // With the page that `report` may have made of it.
+        // Also remove the page that `report` may have built from it.
         for file in [&self.path, &self.path.with_extension("html")] {
             let _ = fs::remove_file(file);
         }

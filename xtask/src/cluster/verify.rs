@@ -11,7 +11,7 @@ pub(crate) fn judge(records: &ClientRecords, unchecked: Option<String>) -> Optio
     let judged = match records.unreadable() {
         Some(unreadable) => Err(unreadable),
         None => linearizable::check(history)
-            // Of a lost write that was overwritten only its version is left.
+            // A lost write that was later overwritten shows only in the version numbers.
             .and_then(|report| linearizable::check_versions(history).map(|()| report))
             .map_err(|error| error.to_string()),
     };
@@ -45,8 +45,8 @@ pub(crate) fn serializable(
     })
 }
 
-/// Removes the figures of a run that broke its guarantee: the speed of wrong answers is meaningless. They are
-/// null in the report, not zero.
+/// Removes the figures of a run that violated its guarantee, because the speed of wrong results is
+/// meaningless. They become null in the report, not zero.
 pub(crate) fn withhold(run: &mut Run) {
     run.throughput_ops = f64::NAN;
     run.latency_us = Latency::default();

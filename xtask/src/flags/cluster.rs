@@ -4,56 +4,61 @@ use super::{Coordinator, Durability, value};
 use clap::{Args, FromArgMatches as _};
 use std::{path::PathBuf, time::Duration};
 
-/// Starts real node processes, puts them under load, measures, and compares.
+/// Starts real nodes, puts them under load, and compares the measurements.
 ///
-/// Every node is a process of its own with its own write-ahead log; nodes and clients speak QUIC
-/// under mutual TLS. Runs follow one another, baselines included, and every figure is measured in the run for
-/// which it is printed.
+/// Each node is a separate process with its own write-ahead log. Nodes and clients communicate over
+/// QUIC with mutual TLS. Runs execute one at a time, baselines included, and every figure is
+/// measured in the run for which it is printed.
 ///
 /// `--nodes`, `--clients`, `--proposers`, `--keys`, `--zipf`, `--payload` and `--read-ratio` take lists, such
 /// as `3,5,7`. Every combination is measured, and the swept setting is the axis of the report's charts.
 ///
-/// A plain number has the unit that its flag names; any other unit may be written behind it, as in `3s`,
+/// A plain number is in the unit that its flag names. A suffix selects another unit, as in `3s`,
 /// `500ms`, `64KiB`, `10k` and `95%`.
 ///
-/// The table goes to standard output, progress and the path of the report to standard error.
-/// Exit status: 0; 1 when a run failed or its check found a violation; 2 for bad arguments.
+/// The table goes to standard output. Progress and the path of the report go to standard error.
+/// Exit status: 0 on success; 1 if a run failed or its check found a violation; 2 for bad
+/// arguments.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClusterFlags {
-    /// Algorithms to run, separated by commas, or `all`. Options follow a colon, with `+` between them:
-    /// `raft,raft:reads=lease,paxos:backoff=none+thrifty=on`. An unknown option lists the known ones
+    /// Algorithms to run, separated by commas, or `all`. Options follow a colon and are joined with
+    /// `+`: `raft,raft:reads=lease,paxos:backoff=none+thrifty=on`. The error for an unknown option
+    /// lists the valid ones
     #[arg(long, value_name = "LIST", default_value = "all")]
     pub(crate) algorithm: String,
 
-    /// Node processes of one cluster [default: 3, or one for each of `--regions`]
+    /// Number of nodes in the cluster [default: 3, or one per region of `--regions`]
     #[arg(long, value_name = "LIST", value_parser = value::list(value::count::<u16>(1..=31)))]
     pub(crate) nodes: Option<Box<[u16]>>,
 
-    /// Where the coordinator of two-phase commit runs: `together` with participant 1, `apart` in a process of
-    /// its own, or `replicated` on three processes of its own with a replicated log
+    /// Where the coordinator of two-phase commit runs: `together` with participant 1, `apart` in a
+    /// separate process, or `replicated` on three separate processes with a replicated log
     #[arg(long, value_enum, ignore_case = true, value_name = "WHERE", default_value_t = Coordinator::Together)]
     pub(crate) coordinator: Coordinator,
 
-    /// Replicated logs on each node, of raft and multipaxos. They share its disk, its socket and its connections;
-    /// keys are spread over them
+    /// Number of replicated logs per node (raft, multipaxos). They share the node's disk, socket
+    /// and connections, and keys are partitioned across them
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = value::count::<u32>(1..=10_000))]
     pub(crate) groups: u32,
 
-    /// Shards of twophase, each a Raft group with a replica on every node: participants and coordinators are
-    /// replicated, and any node may die. Without it the nodes themselves take part
+    /// Number of shards (twophase). Each is a Raft group with a replica on every node, so
+    /// participants and coordinators survive the loss of any node. Without this flag the nodes
+    /// themselves are the participants
     #[arg(long, value_name = "N", conflicts_with = "groups",
           value_parser = value::count::<u16>(1..=64))]
     pub(crate) shards: Option<u16>,
 
-    /// Number of concurrent clients; in a closed loop each has one operation under way. Several numbers, as in
-    /// `1,8,64,512`, are measured in turn, and the report draws the response time over the throughput
+    /// Number of concurrent clients. In a closed loop each has one operation in flight. With a
+    /// list, such as `1,8,64,512`, each value is measured, and the report plots latency against
+    /// throughput
     #[arg(long, value_name = "LIST", default_value = "64", 
           value_parser = value::list(value::count::<u32>(1..=65_536)))]
     pub(crate) clients: Box<[u32]>,
 
-    /// Where the clients are: `all` spreads them evenly over the nodes and their regions, or list node numbers and
-    /// region names. A client calls its nearest node, follows redirects, and pays the delay to the node that it calls
+    /// Where the clients are: a list of node IDs and region names, or `all` to spread them evenly
+    /// over the nodes. A client calls its nearest node, follows redirects, and incurs the delay to
+    /// each node that it calls
     /// [default: `all` with `--regions`; otherwise all clients call one node, without delay]
     #[arg(long, value_name = "LIST")]
     pub(crate) clients_at: Option<String>,
@@ -68,64 +73,66 @@ pub(crate) struct ClusterFlags {
     #[arg(long, value_name = "FILE")]
     pub(crate) regions: Option<PathBuf>,
 
-    /// How long a client waits for an answer; after that the outcome is unknown and counts as a
-    /// timeout [default: 1000, and twenty times the longest delay of `--link` or to `--hosts`]
+    /// How long a client waits for a response. After that the outcome is unknown and counts as a
+    /// timeout [default: 1000, plus twenty times the longest delay of `--link` or to `--hosts`]
     #[arg(long, value_name = "MS", value_parser = value::milliseconds)]
     pub(crate) timeout: Option<u64>,
 
-    /// Open loop: operations start at this rate whether or not earlier ones were answered, and
-    /// latency counts from the intended start
+    /// Open loop: start this many operations per second, whether or not earlier ones have
+    /// completed. Latency is measured from the scheduled start
     #[arg(long, value_name = "OPS", value_parser = value::rate)]
     pub(crate) rate: Option<f64>,
 
-    /// Search for the highest rate of an open loop, with at most `--clients` operations under way, at which
-    /// the 99th percentile stays within this bound, such as `10ms`; then measure at 50, 70 and 90 % of it
+    /// Find the highest open-loop rate at which the 99th percentile stays within this bound, such
+    /// as `10ms`, with at most `--clients` operations in flight. Then measure at 50, 70 and 90% of
+    /// that rate
     #[arg(long, value_name = "BOUND", value_parser = value::span, conflicts_with_all = ["rate", "fault"])]
     pub(crate) search: Option<Duration>,
 
-    /// Measured time of one run
+    /// Measurement time per run
     #[arg(long, value_name = "SECS", default_value = "8", value_parser = value::some_seconds)]
     pub(crate) duration: f64,
 
-    /// Load before measuring begins
+    /// Time under load before measurement begins
     #[arg(long, value_name = "SECS", default_value = "2", value_parser = value::seconds_or_none)]
     pub(crate) warmup: f64,
 
-    /// Size of a written value; the first 16 bytes make it unique. Nodes refuse more than 1 MiB
+    /// Size of a written value; the first 16 bytes make it unique. Nodes reject values over 1 MiB
     #[arg(long, value_name = "BYTES", default_value = "256",
           value_parser = value::list(value::size::<u32>(16..=8_388_608)))]
     pub(crate) payload: Box<[u32]>,
 
-    /// Keys that operations choose from
+    /// Number of distinct keys
     #[arg(long, value_name = "LIST", default_value = "10000",
           value_parser = value::list(value::count::<u64>(1..=100_000_000)))]
     pub(crate) keys: Box<[u64]>,
 
-    /// Skew of the choice of keys: 0 is uniform, 0.99 is what YCSB calls zipfian
+    /// Skew of the key distribution: 0 is uniform, 0.99 is YCSB's zipfian
     #[arg(long, value_name = "THETA", default_value = "0", value_parser = value::fractions(value::zipf))]
     pub(crate) zipf: Box<[f64]>,
 
-    /// Share of operations that read
+    /// Fraction of operations that are reads
     #[arg(long, value_name = "F", default_value = "0", value_parser = value::fractions(value::share))]
     pub(crate) read_ratio: Box<[f64]>,
 
-    /// Whether an acknowledged operation is on disk; part of every result's name
+    /// Whether an operation is on disk before it is acknowledged; part of every result's name
     #[arg(long, value_enum, ignore_case = true, value_name = "WHERE", default_value_t = Durability::Fsync)]
     pub(crate) durability: Durability,
 
-    /// Emulated links between the nodes, on real packets: `delay=20ms,jitter=2ms,loss=0.1%`, or
-    /// `planet=aws5` for the round trips between five AWS regions
+    /// Emulate the links between nodes, on real packets: `delay=20ms,jitter=2ms,loss=0.1%`, or
+    /// `planet=aws5` for the round-trip times between five AWS regions
     #[arg(long, value_name = "SPEC")]
     pub(crate) link: Option<String>,
 
-    /// Shortest election timeout of raft and multipaxos, such as `2s`; the longest is twice that. Without it
-    /// time-outs follow the round trip between the nodes
+    /// Minimum election timeout (raft, multipaxos), such as `2s`; the maximum is twice that. By
+    /// default timeouts adapt to the round-trip time between the nodes
     #[arg(long, value_name = "TIME", value_parser = value::span)]
     pub(crate) election_timeout: Option<Duration>,
 
-    /// A fault, its time after measuring has begun, and how long it lasts: `pause:leader@3s+1s`. May be repeated
+    /// A fault to inject, its time from the start of measurement, and its duration:
+    /// `pause:leader@3s+1s`. May be repeated
     ///
-    /// A target is a node's number, `leader`, `follower`, `coordinator`, `participant` or `majority`.
+    /// A target is a node ID, `leader`, `follower`, `coordinator`, `participant` or `majority`.
     /// Processes: `kill:leader@3s`, `restart:2@5s`, `pause`, `slow:2x10`, `powerloss@3s+1s`.
     /// Links: `cut:1-2@3s+2s`, `isolate:2`, `deaf`, `mute`, `star`, `chain`, `drop:5%`, `dup`, `reorder`,
     /// `delay:30ms+-10ms`.
@@ -136,41 +143,44 @@ pub(crate) struct ClusterFlags {
     #[arg(long, value_name = "SPEC")]
     pub(crate) fault: Vec<String>,
 
-    /// Bytes of commands between two snapshots of a replicated log; 0 for none, so that logs keep growing
+    /// Bytes of commands between snapshots of a replicated log; 0 disables snapshots, so the log
+    /// grows without limit
     #[arg(long, value_name = "BYTES", default_value_t = crate::node::config::snapshot_bytes(),
           value_parser = value::size::<u64>(0..=u64::MAX))]
     pub(crate) snapshot: u64,
 
-    /// Threads of a node besides that of its disk; 0 to share the cores among the nodes of a machine, at
-    /// least one each. One thread gives a lone client the lowest latency
+    /// Worker threads per node, excluding the disk thread. 0 divides a machine's cores among its
+    /// nodes, with at least one each. One thread gives the lowest latency for a single client
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) workers: usize,
 
-    /// How long a node polls for more after each command before it sleeps, such as `1ms`. Answers a lone client
-    /// sooner, and keeps a core busy at every node. Without it nodes do not poll
+    /// How long a node busy-polls after each command before it sleeps, such as `1ms`. Lowers the
+    /// latency of a single client, but keeps one core busy per node. Off by default
     #[arg(long, value_name = "TIME", value_parser = value::span)]
     pub(crate) idle_poll: Option<Duration>,
 
-    /// Carry out commands on another task than that of the protocol, as a program's own state machine does by default.
-    /// Without it they share one, which is faster for a store that never waits
+    /// Apply commands on a separate task, which is the library's default for a state machine.
+    /// Otherwise they are applied on the protocol's task, which is faster for a store that never
+    /// blocks
     #[arg(long)]
     pub(crate) apply_apart: bool,
 
-    /// How long a node lets a client's operation wait for those of other clients, so that they share messages and
-    /// syncs, such as `2ms`. Saves processor time at some hundred to some thousand operations a second
+    /// How long a node delays an operation to batch it with those of other clients, such as `2ms`.
+    /// Batches share messages and syncs, which saves CPU time at hundreds to thousands of
+    /// operations per second
     #[arg(long, value_name = "TIME", value_parser = value::span)]
     pub(crate) commit_delay: Option<Duration>,
 
-    /// Record every operation and check the history; always on when there is a fault
+    /// Record every operation and check the history; always on with `--fault`
     #[arg(long)]
     pub(crate) check: bool,
 
-    /// Check the history, and write it to this file in Jepsen's EDN format for an outside checker.
-    /// With several runs, each gets a numbered file beside it
+    /// Check the history, and write it to this file in Jepsen's EDN format for an external checker.
+    /// With several runs, each gets a numbered file next to it
     #[arg(long, value_name = "FILE", conflicts_with = "search")]
     pub(crate) history: Option<PathBuf>,
 
-    /// Seed of workload and emulated links; chosen at random and printed when not given
+    /// Seed for the workload and emulated links; by default chosen at random and printed
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
 
@@ -179,13 +189,14 @@ pub(crate) struct ClusterFlags {
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) repeat: u32,
 
-    /// Run the nodes on the machines in this file, over ssh. Each line has the address or host name at which
-    /// nodes listen, then `ssh=DESTINATION`, `program=PATH` (copied when not given), `folder=PATH` as needed.
-    /// Or a list such as `db1,db2`. Clients run on this machine, or with `--clients-at` on the machines of their nodes
+    /// Run the nodes over ssh on the machines in this file, or in a list such as `db1,db2`. Each
+    /// line has the IP address or host name on which nodes listen, optionally followed by
+    /// `ssh=DESTINATION`, `program=PATH` (copied if omitted) and `folder=PATH`. Clients run on this
+    /// machine or, with `--clients-at`, on their nodes' machines
     #[arg(long, value_name = "FILE")]
     pub(crate) hosts: Option<PathBuf>,
 
-    /// The ssh to use for `--hosts`, with options of its own
+    /// The ssh command for `--hosts`, including any options
     #[arg(
         long,
         value_name = "COMMAND",
@@ -194,12 +205,12 @@ pub(crate) struct ClusterFlags {
     )]
     pub(crate) ssh: String,
 
-    /// Folder of the report; `target/cluster/<UTC time>` when not given. CARGO_TARGET_DIR, if it is set, takes the
-    /// place of `target`; the nodes' files are there too
+    /// Directory for the report; by default `target/cluster/<UTC time>`. CARGO_TARGET_DIR, if set,
+    /// replaces `target`, which also holds the nodes' files
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 
-    /// Print report.json on standard output, and nothing else there
+    /// Print only report.json on standard output
     #[arg(long)]
     pub(crate) json: bool,
 }

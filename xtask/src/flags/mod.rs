@@ -1,4 +1,4 @@
-//! The command line. Only commands that exist are listed.
+//! The command line.
 
 mod cluster;
 mod sim;
@@ -39,7 +39,7 @@ pub(crate) enum Command {
     Report(ReportFlags),
     Compare(CompareFlags),
     Peers(PeersFlags),
-    /// Generates the load of one site for `cluster --hosts`, which starts it
+    /// Generates the load of one site; started by `cluster --hosts`
     #[command(hide = true)]
     Load {
         /// The directory with the clients' certificate
@@ -47,25 +47,25 @@ pub(crate) enum Command {
     },
 }
 
-/// Writes a page in which all five algorithms run: open it in a browser.
+/// Writes a web page that runs all five algorithms in the browser.
 ///
-/// The page is one file and makes no requests to any server. The first time, the algorithms are compiled for
-/// the browser.
+/// The page is a single file and makes no network requests. The first run compiles the algorithms
+/// to WebAssembly.
 ///
-/// Exit status: 0; 2 when it cannot be made.
+/// Exit status: 0 on success; 2 if the page cannot be built.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PlaygroundFlags {
-    /// Where to write it; target/playground.html when not given, or that file in CARGO_TARGET_DIR
+    /// Output file; by default playground.html in target or CARGO_TARGET_DIR
     #[arg(value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 }
 
 /// Plays a worked example step by step and prints its trace.
 ///
-/// docs/scenarios.md explains the signs of a trace, and how to write a scenario.
+/// docs/scenarios.md explains the symbols in a trace, and how to write a scenario.
 ///
-/// Exit status: 0; 1 when an expectation of the scenario failed; 2 when no scenario has that name, or one of
-/// its lines cannot be read.
+/// Exit status: 0 on success; 1 if an expectation of the scenario failed; 2 if no scenario has that
+/// name, or one of its lines is invalid.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ScenarioFlags {
     /// A scenario's name, the path of a file, `list`, or `all`
@@ -81,82 +81,85 @@ pub(crate) struct ScenarioFlags {
     pub(crate) playground: Option<PathBuf>,
 }
 
-/// Measures published results again, and prints the papers' figures beside ours.
+/// Reproduces published results, and prints the papers' figures next to ours.
 ///
-/// Everything is counted in virtual time with fixed seeds, so the page is the same on every machine. It goes
-/// to standard output and, when run in the source tree, into docs/reproduce.md.
+/// Everything is measured in virtual time with fixed seeds, so the page is the same on every
+/// machine. It goes to standard output and, inside the source tree, to docs/reproduce.md.
 ///
-/// Exit status: 0; 1 when a row fails; 2 when something cannot be measured or written.
+/// Exit status: 0 on success; 1 if a row fails; 2 if something cannot be measured or written.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReproduceFlags {
-    /// Only tables whose titles contain this; docs/reproduce.md is left as it is
+    /// Run only the tables whose titles contain this text; docs/reproduce.md is not updated
     #[arg(long, value_name = "TITLE", default_value = "")]
     pub(crate) only: String,
 }
 
-/// Builds the page of a report again: report.html for a report folder, before.html for before.json. Or joins several
-/// reports.
+/// Rebuilds a report's HTML page, or merges several reports.
 ///
-/// Exit status: 0; 2 when there is no readable report, or several cannot be joined.
+/// Writes report.html for a report directory, and NAME.html for NAME.json.
+///
+/// Exit status: 0 on success; 2 if there is no readable report, or the reports cannot be merged.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReportFlags {
-    /// The folder, or a report's file; several with `--into`
+    /// A report's directory or JSON file; several with `--into`
     #[arg(value_name = "DIR", required_unless_present = "table")]
     pub(crate) directories: Vec<PathBuf>,
 
-    /// Join the runs of all given reports in a new report in this folder, such as those of one `cluster` command for
-    /// each `--payload`. Reports of `--search` cannot be joined
-    #[arg(long, value_name = "FOLDER", conflicts_with = "table")]
+    /// Merge the runs of all given reports into a new report in this directory, for example after
+    /// one `cluster` command per `--payload`. Reports of `--search` cannot be merged
+    #[arg(long, value_name = "DIR", conflicts_with = "table")]
     pub(crate) into: Option<PathBuf>,
 
-    /// Join reports of different machines, commits or settings such as `--commit-delay` too. Their runs are marked, and
-    /// not ranked against each other
+    /// Also merge reports from different machines, commits or settings such as `--commit-delay`.
+    /// Their runs are marked, and not ranked against each other
     #[arg(long, requires = "into")]
     pub(crate) mixed: bool,
 
-    /// Write the three drawings of the page beside it too, as SVG files for a paper: report-load.svg,
-    /// report-percentiles.svg and report-timeline.svg
+    /// Also write the page's three charts as SVG files: report-load.svg, report-percentiles.svg and
+    /// report-timeline.svg
     #[arg(long, conflicts_with = "table")]
     pub(crate) svg: bool,
 
-    /// Needs no report: count in virtual time what one commit of every algorithm costs, and print it as the
-    /// table of README.md
+    /// Count the cost of one commit for every algorithm in virtual time, and print the table of
+    /// README.md. Needs no report
     #[arg(long, conflicts_with = "directories")]
     pub(crate) table: bool,
 }
 
-/// Compares two report folders: the ratio of every metric, with its confidence interval.
+/// Compares two reports: prints the ratio of every metric, with its confidence interval.
 ///
-/// From five repetitions on, a difference is reported as better or worse when its whole confidence interval lies
-/// on one side. With fewer it must be too large for chance: a fifth less throughput, twice the median latency, three
-/// times the 99th percentile. A † marks a difference that counts by its size, although no interval shows it.
-/// Exit status: 0; 1 with `--fail-above` when a metric is worse by more, or a run has become invalid; 2 when a
-/// report cannot be read, or the two have nothing in common.
+/// With five or more repetitions, a difference counts as better or worse if its confidence interval
+/// excludes 1. With fewer, it must be too large to be noise: a fifth less throughput, twice the
+/// median latency, or three times the 99th percentile. A † marks a difference that counts because
+/// of its size alone. Exit status: 0 on success; 1 with `--fail-above` if a metric is worse by more
+/// than that, or a run has become invalid; 2 if a report cannot be read, or the two have nothing in
+/// common.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CompareFlags {
-    /// The folder of the report to compare with
+    /// The directory of the baseline report
     #[arg(value_name = "A")]
     pub(crate) first: PathBuf,
 
-    /// The folder of the report that is compared
+    /// The directory of the report to compare with it
     #[arg(value_name = "B")]
     pub(crate) second: PathBuf,
 
-    /// End with status 1 when a metric of B is reported as worse, and by more than this many per cent
+    /// Exit with status 1 if a metric of B is reported as worse by more than this percentage
     #[arg(long, value_name = "PCT", value_parser = value::percent)]
     pub(crate) fail_above: Option<f64>,
 }
 
-/// Measures other systems for comparison, in turns: raft-rs, omnipaxos and openraft in one process, etcd on real
-/// nodes.
+/// Benchmarks other systems in interleaved runs: raft-rs, omnipaxos and openraft in one process,
+/// etcd on real nodes.
 ///
-/// The libraries are a separate workspace in bench/peers, which is built first. Without `protoc` raft-rs
-/// and etcd are left out; without `etcd` only etcd is. Takes some minutes.
+/// The libraries are in a separate workspace, bench/peers, which is built first. Without `protoc`,
+/// raft-rs and etcd are skipped; without `etcd`, only etcd is. Takes several minutes.
 ///
-/// Exit status: 0; 1 when something cannot be built or fails; 2 when `--out` cannot be had.
+/// Exit status: 0 on success; 1 if a build or a run fails; 2 if `--out` cannot be used.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PeersFlags {
-    /// Write a report of the runs on real nodes into this folder, like that of `cluster`. Needs `protoc` and `etcd`
+    /// Write a report of the runs on real nodes to this directory, as `cluster` does. Needs
+    /// `protoc` and `etcd`
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }
@@ -190,7 +193,7 @@ mod tests {
             ("cluster --rate=0", "--rate"),
             ("cluster --clients 8,0", "--clients"),
             ("cluster --clients 10,000", "write 10000"),
-            ("cluster --clients 8,64,8", "8 stands there twice"),
+            ("cluster --clients 8,64,8", "8 is listed twice"),
             ("cluster --search 0ms", "--search"),
             ("cluster --search 10", "10s or 10ms"),
             ("cluster --duration 1m", "1min or 1ms"),

@@ -9,11 +9,12 @@ use std::path::PathBuf;
 /// Each study is a `cluster` command, which the page shows so that you can adapt it. All six take
 /// about ten minutes on two cores.
 ///
-/// Conclusions and tables go to standard output, progress and the path of the page to standard error.
-/// Exit status: 0; 1 when a run failed or its check found a violation; 2 for bad arguments.
+/// Conclusions and tables go to standard output, progress and the path of the page to standard
+/// error. Exit status: 0 on success; 1 if a run failed or its check found a violation; 2 for bad
+/// arguments.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StudyFlags {
-    /// The studies to run; all of them when none is named
+    /// The studies to run; by default all
     #[arg(
         value_name = "NAME",
         value_enum,
@@ -22,24 +23,24 @@ pub(crate) struct StudyFlags {
     )]
     pub(crate) names: Vec<Study>,
 
-    /// Measured time of each run, instead of the time that its study chooses
+    /// Measurement time per run; overrides each study's default
     #[arg(long, value_name = "SECS", value_parser = value::some_seconds)]
     pub(crate) duration: Option<f64>,
 
-    /// Repetitions of each run, instead of the number that its study chooses
+    /// Repetitions of each run; overrides each study's default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) repeat: Option<u32>,
 
-    /// Seed of workloads and emulated links; chosen at random and printed when not given
+    /// Seed for workloads and emulated links; by default chosen at random and printed
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
 
-    /// Directory for study.html, study.json and one report for each section; `target/cluster/<UTC time>`
-    /// when not given
+    /// Directory for study.html, study.json and one report per section; by default
+    /// `target/cluster/<UTC time>`
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 
-    /// Print study.json on standard output, and nothing else there
+    /// Print only study.json on standard output
     #[arg(long)]
     pub(crate) json: bool,
 }

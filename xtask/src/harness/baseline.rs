@@ -1,4 +1,5 @@
-//! A baseline as a node process: the same socket and certificates as for an algorithm, with less behind them.
+//! Runs a baseline as a node process, with the same socket and certificates as a protocol but
+//! without replication.
 
 use crate::{
     exit_status::{DONE, refused},
@@ -11,7 +12,7 @@ use consensus_core::{Boot, DiskId, NodeId};
 use net_quic::{Endpoint, EndpointConfig, Identity, Limits};
 use std::collections::BTreeMap;
 
-/// Runs it until SIGTERM.
+/// Runs the baseline until SIGTERM.
 ///
 /// # Errors
 /// A refusal when it cannot start.
@@ -40,8 +41,10 @@ async fn serve(which: Baseline, config: &Config, identity: Identity) -> anyhow::
         // It has no peers, but reports its address like any other node.
         meet(config, endpoint.local_address()?).await?;
     }
-    if config.supervisor.is_some_and(|parent| parent.is_far()) {
-        supervised::hear_disk_commands(true, |_| Err("a baseline breaks no disk".to_owned()))?;
+    if config.supervisor.is_some_and(|parent| parent.is_remote()) {
+        supervised::serve_disk_commands(true, |_| {
+            Err("a baseline does not support disk faults".to_owned())
+        })?;
     }
     terminated.await;
     endpoint.close().await;

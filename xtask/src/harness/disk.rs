@@ -1,5 +1,5 @@
-//! Fault injection below the log: the operating system's files, with errors, delays and sudden ends on the
-//! supervisor's command. It needs neither privileges nor other programs.
+//! Disk fault injection below the WAL. Wraps the real file system, and injects errors, delays and
+//! crashes on the supervisor's command. Needs no privileges or external tools.
 
 use consensus_core::{
     fault::duration,
@@ -22,12 +22,12 @@ enum Write {
     Whole,
     /// Only this many bytes are written.
     Part(usize),
-    NoRoom,
-    /// This many bytes are written, then the process ends.
+    NoSpace,
+    /// This many bytes are written, then the process is killed.
     Last(usize),
 }
 
-/// Faults from now on.
+/// The armed faults.
 #[derive(Clone, Debug, Default)]
 struct State {
     /// Number of syncs until one fails. Later ones falsely succeed.
@@ -36,27 +36,27 @@ struct State {
     write_fills: Option<u64>,
     full: bool,
     slower: Duration,
-    /// The process ends in the middle of the next write, of which this percentage is written.
-    ends: Option<usize>,
+    /// If set, the process is killed after this percentage of the next write.
+    kill_at_percent: Option<usize>,
 }
 
 impl State {
-    /// Returns whether the fault before has not taken effect yet.
+    /// Returns whether the previous fault was still pending.
     fn command(&mut self, text: &str) -> Result<bool, String> {
         let waited = self.sync_fails.is_some() || self.write_fills.is_some();
         let words: Vec<_> = text.split_whitespace().collect();
         let count = |word: &str| match word.parse() {
             Ok(count) if count > 0 => Ok(Some(count)),
-            _ => Err(format!("`{word}` is no count")),
+            _ => Err(format!("`{word}` is not a count")),
         };
         match words[..] {
             ["eio", nth] => self.sync_fails = count(nth)?,
             ["enospc", nth] => self.write_fills = count(nth)?,
             ["slow", by] => self.slower = duration(by).map_err(|error| error.to_string())?,
-            ["torn"] => self.ends = Some(50),
-            ["lost"] => self.ends = Some(0),
+            ["torn"] => self.kill_at_percent = Some(50),
+            ["lost"] => self.kill_at_percent = Some(0),
             ["well"] => *self = Self::default(),
-            // One fault ends, and others go on.
+            // These clear one fault and leave the others armed.
             ["well", "eio"] => return Ok(self.sync_fails.take().is_some()),
             ["well", "enospc"] => {
                 self.full = false;
@@ -66,17 +66,17 @@ impl State {
                 self.slower = Duration::ZERO;
                 return Ok(false);
             }
-            _ => return Err(format!("`{text}` is no command for a disk")),
+            _ => return Err(format!("`{text}` is not a disk command")),
         }
         Ok(waited)
     }
 
     fn write(&mut self, length: usize) -> Write {
-        if let Some(share) = self.ends {
+        if let Some(share) = self.kill_at_percent {
             return Write::Last(length * share / 100);
         }
         if self.full {
-            return Write::NoRoom;
+            return Write::NoSpace;
         }
         match self.write_fills.as_mut() {
             Some(left) if *left <= 1 => {
@@ -86,7 +86,7 @@ impl State {
                 if length > 1 {
                     Write::Part(length / 2)
                 } else {
-                    Write::NoRoom
+                    Write::NoSpace
                 }
             }
             Some(left) => {
@@ -118,11 +118,12 @@ impl State {
 pub(crate) struct BreakableFiles(Arc<Mutex<State>>);
 
 impl BreakableFiles {
-    /// Carries out a command of the supervisor: `eio 50`, `enospc 50`, `slow 20ms`, `torn`, `lost`, `well`,
-    /// or `well eio` to end one fault of several. Returns whether the fault before has not taken effect yet.
+    /// Executes a supervisor command: `eio 50`, `enospc 50`, `slow 20ms`, `torn`, `lost`, `well` to
+    /// clear all faults, or `well eio` to clear one. Returns whether the previous fault was still
+    /// pending.
     ///
     /// # Errors
-    /// When the command is invalid; then nothing has changed.
+    /// If the command is invalid. Nothing has changed in that case.
     pub(crate) fn command(&self, text: &str) -> Result<bool, String> {
         self.state().command(text)
     }
@@ -210,7 +211,7 @@ impl LogFile for BreakableFile {
         match verdict {
             Write::Whole => self.file.write_at(bytes, offset),
             Write::Part(taken) => self.file.write_at(&bytes[..taken], offset),
-            Write::NoRoom => Err(Errno::NOSPC.into()),
+            Write::NoSpace => Err(Errno::NOSPC.into()),
             Write::Last(taken) => {
                 self.file.write_at(&bytes[..taken], offset)?;
                 kill_process(getpid(), Signal::KILL)?;
@@ -252,7 +253,7 @@ impl LogFile for BreakableFile {
 mod tests {
     use super::*;
 
-    fn told(command: &str) -> State {
+    fn armed(command: &str) -> State {
         let mut state = State::default();
         state.command(command).expect("a command");
         state
@@ -260,17 +261,17 @@ mod tests {
 
     #[test]
     fn the_nth_sync_fails_and_those_after_it_lie() {
-        let mut state = told("eio 3");
+        let mut state = armed("eio 3");
         let failed: Vec<_> = (0..5).map(|_| state.sync()).collect();
         assert_eq!(failed, [false, false, true, false, false]);
     }
 
     #[test]
     fn the_nth_write_is_cut_short_and_finds_no_room_until_there_is_some() {
-        let mut state = told("enospc 2");
+        let mut state = armed("enospc 2");
         assert_eq!(state.write(10), Write::Whole);
         assert_eq!(state.write(10), Write::Part(5));
-        assert_eq!(state.write(5), Write::NoRoom);
+        assert_eq!(state.write(5), Write::NoSpace);
         assert_eq!(state.command("well"), Ok(false), "it has struck");
         assert_eq!(state.write(5), Write::Whole);
     }
@@ -278,7 +279,7 @@ mod tests {
     #[test]
     fn a_fault_that_is_ended_before_it_struck_says_so() {
         for command in ["eio 2", "enospc 2"] {
-            let mut state = told(command);
+            let mut state = armed(command);
             state.sync();
             state.write(10);
             assert_eq!(state.command("well"), Ok(true), "{command}");
@@ -288,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_fault_that_ends_leaves_the_others() {
-        let mut state = told("eio 5");
+        let mut state = armed("eio 5");
         for command in ["enospc 5", "slow 20ms", "well slow", "well enospc"] {
             state.command(command).expect("a command");
         }
@@ -298,13 +299,13 @@ mod tests {
 
     #[test]
     fn a_torn_write_arrives_by_half_and_a_lost_one_not_at_all() {
-        assert_eq!(told("torn").write(10), Write::Last(5));
-        assert_eq!(told("lost").write(10), Write::Last(0));
+        assert_eq!(armed("torn").write(10), Write::Last(5));
+        assert_eq!(armed("lost").write(10), Write::Last(0));
     }
 
     #[test]
     fn a_wrong_command_changes_nothing_and_is_named() {
-        let mut state = told("slow 20ms");
+        let mut state = armed("slow 20ms");
         for wrong in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
             assert!(state.command(wrong).is_err(), "{wrong}");
         }

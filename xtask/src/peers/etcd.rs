@@ -13,15 +13,15 @@ use std::{
 
 const MEMBERS: usize = 3;
 /// Three members on an idle machine take a second to elect a leader.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a response from a running member.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running etcd cluster. Dropping it kills its processes and removes its directory.
 pub(super) struct Etcd {
     members: Vec<Child>,
     clients: Vec<SocketAddr>,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Etcd {
@@ -30,14 +30,15 @@ impl Etcd {
     /// # Errors
     /// If it does not start. The error includes a failed member's last output line.
     pub(super) fn start(parent: &Path) -> anyhow::Result<Self> {
-        let folder = parent.join(format!("etcd-{}", std::process::id()));
-        fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        let directory = parent.join(format!("etcd-{}", std::process::id()));
+        fs::create_dir_all(&directory)
+            .with_context(|| format!("creating {}", directory.display()))?;
         let ports = free_ports(2 * MEMBERS)?;
         let (clients, peers) = ports.split_at(MEMBERS);
         let mut etcd = Self {
             members: Vec::new(),
             clients: clients.to_vec(),
-            folder,
+            directory,
         };
         let cluster: Vec<_> = peers
             .iter()
@@ -53,12 +54,12 @@ impl Etcd {
     }
 
     fn member(&self, number: usize, peer: SocketAddr, cluster: &str) -> anyhow::Result<Child> {
-        let log = File::create(self.folder.join(format!("m{number}.log")))?;
+        let log = File::create(self.directory.join(format!("m{number}.log")))?;
         let (client, peer) = (self.url(number), format!("http://{peer}"));
         Command::new("etcd")
             .args(["--name", &format!("m{number}"), "--log-level", "error"])
             .arg("--data-dir")
-            .arg(self.folder.join(format!("m{number}")))
+            .arg(self.directory.join(format!("m{number}")))
             .args([
                 "--listen-client-urls",
                 &client,
@@ -94,18 +95,18 @@ impl Etcd {
     }
 
     fn await_leader(&mut self) -> anyhow::Result<()> {
-        let until = Instant::now() + HEALTHY_WITHIN;
+        let until = Instant::now() + STARTUP_TIMEOUT;
         while self.leader().is_none() {
             for (number, member) in self.members.iter_mut().enumerate() {
                 if let Some(status) = member.try_wait()? {
-                    let log = self.folder.join(format!("m{number}.log"));
+                    let log = self.directory.join(format!("m{number}.log"));
                     let words = fs::read_to_string(log).unwrap_or_default();
                     let last = words.lines().last().unwrap_or_default();
                     bail!("member {number} of etcd ended with {status}: {last}");
                 }
             }
             if Instant::now() >= until {
-                bail!("etcd had no leader within {} s", HEALTHY_WITHIN.as_secs());
+                bail!("etcd had no leader within {} s", STARTUP_TIMEOUT.as_secs());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -131,7 +132,7 @@ impl Drop for Etcd {
             let _ = member.kill();
             let _ = member.wait();
         }
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -161,8 +162,8 @@ fn free_ports(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
 
 /// The response to one request, headers included.
 fn get(address: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, ANSWER_WITHIN)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
     let mut page = String::new();
     stream.read_to_string(&mut page)?;

@@ -6,7 +6,7 @@ mod real;
 
 use crate::{
     algorithms::Catalogue,
-    cluster::{ReportFolder, root, target},
+    cluster::{ReportDir, root, target},
     exit_status::{DONE, FAILED, refusal},
     flags::PeersFlags,
     interrupt::Handler,
@@ -23,14 +23,14 @@ use std::{
 pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
     let (protoc, etcd) = (is_installed("protoc"), is_installed("etcd"));
     let mut signals = Handler::install()?;
-    let folder = match &flags.out {
+    let directory = match &flags.out {
         Some(_) if !(protoc && etcd) => {
             return Err(refusal(
                 "--out: the report compares our nodes with etcd: install `protoc` and `etcd` (Debian: \
                  protobuf-compiler, etcd-server)",
             ));
         }
-        out => out.as_deref().map(ReportFolder::given).transpose()?,
+        out => out.as_deref().map(ReportDir::given).transpose()?,
     };
     if !protoc {
         crate::output::eshowln!(
@@ -51,8 +51,8 @@ pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8
             "left out: etcd on real nodes, which is not installed (Debian: etcd-server)"
         );
     } else if protoc {
-        let folder = folder.as_ref().map(|folder| &*folder.path);
-        return real::show(signals, catalogue, &program()?, folder);
+        let directory = directory.as_ref().map(|directory| &*directory.path);
+        return real::show(signals, catalogue, &program()?, directory);
     }
     Ok(DONE)
 }
@@ -86,7 +86,7 @@ fn program() -> anyhow::Result<PathBuf> {
         .output()
         .context("starting cargo")?;
     let program = executable(&String::from_utf8_lossy(&output.stdout));
-    program.context("cargo does not say where it has built the load of etcd")
+    program.context("cargo did not report the path of the etcd load generator")
 }
 
 /// Extracts the executable's path from cargo's `--message-format=json` output.

@@ -148,7 +148,7 @@ fn of_turns(turns: Vec<Cell>) -> Cell {
 /// All systems under one load, etcd first.
 type Row = (Load, Vec<Cell>);
 
-/// Runs the comparison, prints the table, writes a report to `folder`, and returns the exit status.
+/// Runs the comparison, prints the table, writes a report to `directory`, and returns the exit status.
 /// `program` is the etcd load generator. After an interruption or error, the table has the
 /// completed workloads and the report all completed runs.
 ///
@@ -158,7 +158,7 @@ pub(super) fn show(
     signals: interrupt::Handler,
     catalogue: Catalogue,
     program: &Path,
-    folder: Option<&Path>,
+    directory: Option<&Path>,
 ) -> anyhow::Result<u8> {
     let names = names()?;
     // Capture this first: the tree may be at another commit when the runs end.
@@ -172,9 +172,9 @@ pub(super) fn show(
         let profile = environment.build().1.unwrap_or("unknown");
         crate::output::show!("{}", table(&names, &rows, profile));
     }
-    if let Some(folder) = folder.filter(|_| !runs.is_empty()) {
-        report(environment, runs).write(folder)?;
-        crate::output::eshowln!("report: {}", folder.join("report.html").display());
+    if let Some(directory) = directory.filter(|_| !runs.is_empty()) {
+        report(environment, runs).write(directory)?;
+        crate::output::eshowln!("report: {}", directory.join("report.html").display());
     }
     ended
 }
@@ -268,15 +268,15 @@ async fn theirs(program: &Path, name: &str, load: Load) -> anyhow::Result<Run> {
             .args([load.bytes, load.clients, load.rate].map(|number| number.to_string()))
             .args(etcd.processes().map(|process| process.to_string()))
             .output()
-            .context("starting the load of etcd")?;
+            .context("starting the etcd load generator")?;
         if !output.status.success() {
             let words = String::from_utf8_lossy(&output.stderr).into_owned();
-            bail!("the load of etcd failed: {words}");
+            bail!("the etcd load generator failed: {words}");
         }
         let run: Run = serde_json::from_slice(&output.stdout)
-            .context("reading the result of the load of etcd")?;
+            .context("reading the result of the etcd load generator")?;
         if run.operations == 0 {
-            bail!("etcd has done no operation in {SECONDS} s: there is nothing to compare with");
+            bail!("etcd completed no operation in {SECONDS} s: there is nothing to compare with");
         }
         Ok(run)
     });

@@ -25,7 +25,7 @@ pub(super) fn measure(what: &str) -> Result<Vec<f64>, String> {
         "staged" => livelock::duel(rest),
         _ => None,
     };
-    row.unwrap_or_else(|| Err(format!("nobody knows how to measure `{what}`")))
+    row.unwrap_or_else(|| Err(format!("unknown measurement `{what}`")))
 }
 
 /// A row's figures or the measurement's error. `None` if the name is unknown.

@@ -168,7 +168,7 @@ impl Table {
             "-" => return Ok(None),
             "=" => self.number(ours) == self.number(than()?),
             "never" => ours.is_infinite(),
-            "rises" => ours >= before.context("nothing stands before the first column")?,
+            "rises" => ours >= before.context("the first column has no predecessor")?,
             _ => {
                 if let Some(share) = rule.strip_suffix('%') {
                     (ours - than()?).abs() <= than()? * parse(share)? / 100.0
@@ -182,7 +182,7 @@ impl Table {
                 } else if let Some(exact) = rule.strip_prefix('=') {
                     self.number(ours) == self.number(parse(exact)?)
                 } else {
-                    bail!("`{rule}` is no rule");
+                    bail!("`{rule}` is not a rule");
                 }
             }
         }))

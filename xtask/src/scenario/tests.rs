@@ -41,11 +41,11 @@ fn a_name_may_be_cut_short_while_it_is_clear() {
 
 /// Loads `text` as a user's file, once per algorithm.
 fn found(text: &str) -> anyhow::Result<Vec<Scenario>> {
-    let folder = std::env::temp_dir().join(format!("scenario-{}", std::process::id()));
-    fs::create_dir_all(&folder).expect("a temporary folder");
+    let directory = std::env::temp_dir().join(format!("scenario-{}", std::process::id()));
+    fs::create_dir_all(&directory).expect("a temporary folder");
     // Tests run in parallel.
     static FILES: AtomicU32 = AtomicU32::new(0);
-    let file = folder.join(format!("{}.txt", FILES.fetch_add(1, Relaxed)));
+    let file = directory.join(format!("{}.txt", FILES.fetch_add(1, Relaxed)));
     fs::write(&file, text).expect("a temporary file");
     let found = named_file(&[], &file.to_string_lossy());
     fs::remove_file(&file).expect("it is there");

@@ -29,7 +29,7 @@ pub(crate) struct Run {
     /// The options that were fixed for all seeds; left out if there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) options: BTreeMap<String, String>,
-    /// Over how many replicated shards; left out without them.
+    /// The number of replicated shards; omitted without `--shards`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shards: Option<u16>,
     /// How many groups each node had; left out without `--groups`.
@@ -46,7 +46,7 @@ pub(crate) struct Run {
     pub(crate) events: u64,
     /// Simulated events per second of real time, all threads together.
     pub(crate) events_per_second: f64,
-    /// Client operations that were answered: done, or unknown.
+    /// Client operations that finished, with a known or unknown outcome.
     pub(crate) operations: u64,
     /// Those with an unknown outcome.
     pub(crate) unknown: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Run {
     pub(crate) faults: BTreeMap<String, u64>,
     /// How often each property was checked.
     pub(crate) checks: BTreeMap<String, u64>,
-    /// How often the operator did each thing; left out where seeds have no run with an operator.
+    /// How often the operator performed each action; omitted if seeds have no run with an operator.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) operator: BTreeMap<String, u64>,
     /// Violated properties.
@@ -122,12 +122,12 @@ impl Run {
         idle.map(|(kind, _)| kind.as_str()).collect()
     }
 
-    /// Whether faults were asked for, and none took effect: the seeds say nothing about them.
+    /// Whether faults were requested and none took effect, so that the run says nothing about them.
     pub(crate) fn is_without_faults(&self) -> bool {
         !self.faults.is_empty() && self.faults.values().all(|times| *times == 0)
     }
 
-    /// Why the seeds show nothing at all; none when they do.
+    /// Why the run proves nothing, if that is so.
     pub(crate) fn shows_nothing(&self) -> Option<&'static str> {
         if self.operations == 0 {
             return Some("no operation was answered");
@@ -199,7 +199,7 @@ impl fmt::Display for Run {
         for violation in &self.violations {
             violation.show("VIOLATED", f)?;
         }
-        // The others show the same.
+        // One example is enough.
         for violation in self.expected.iter().take(1) {
             violation.show("expected", f)?;
         }

@@ -30,7 +30,7 @@ use std::{any::Any, ops::Range, rc::Rc, time::Duration};
 use twophase::TwoPhase;
 use whole_node::Launcher;
 
-/// The command.
+/// Runs `sim`.
 pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     let known = if flags.whole_node {
         whole_node::kinds()
@@ -65,7 +65,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     let mut all = Simulation::default();
     for variant in &variants {
         let name = variant.algorithm;
-        let mut one = One {
+        let mut one = AlgorithmRun {
             flags,
             options: &variant.options,
             settings: &settings,
@@ -231,7 +231,7 @@ fn words_of(kinds: &[FaultKind]) -> String {
 }
 
 /// All seeds of one algorithm.
-struct One<'a> {
+struct AlgorithmRun<'a> {
     flags: &'a SimFlags,
     /// Options that replace those that a seed draws.
     options: &'a Options,
@@ -239,7 +239,7 @@ struct One<'a> {
     results: Vec<Run>,
 }
 
-impl One<'_> {
+impl AlgorithmRun<'_> {
     fn seeds(&self) -> Range<u64> {
         match self.flags.seed {
             Some(seed) => seed..seed.saturating_add(1),
@@ -366,7 +366,7 @@ impl One<'_> {
     }
 }
 
-impl One<'_> {
+impl AlgorithmRun<'_> {
     /// Runs the seeds of `--whole-node`.
     fn whole_node_seeds(
         &mut self,
@@ -441,13 +441,13 @@ fn set_shards(options: &mut dyn Any, shards: Option<u16>) {
     }
 }
 
-impl Visitor for One<'_> {
+impl Visitor for AlgorithmRun<'_> {
     fn visit<A: Runnable, L: Load<A>>(&mut self) {
         self.simulate::<A>();
     }
 }
 
-/// Faults that break the assumptions of a protocol for synchronous networks, and no others.
+/// The faults that break only protocols that assume a synchronous network.
 const PARTITIONS: [FaultKind; 2] = [FaultKind::Cut, FaultKind::Isolate];
 
 /// Sets the options of a variant.
@@ -475,7 +475,7 @@ mod tests {
             let kinds = kinds_of(Some(list)).expect(list);
             let words = words_of(&kinds);
             assert!(!words.contains(' '), "{words}");
-            assert_eq!(super::kinds_of(Some(&words)).expect("it reads back"), kinds);
+            assert_eq!(kinds_of(Some(&words)).expect("it reads back"), kinds);
         }
         for (list, why) in [("drop,melt", "melt"), ("badcert", "needs real processes")] {
             let error = kinds_of(Some(list)).expect_err(list);

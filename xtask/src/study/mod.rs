@@ -4,7 +4,7 @@ mod questions;
 
 use crate::{
     algorithms::Catalogue,
-    cluster::{self, Batch, ReportFolder},
+    cluster::{self, Batch, ReportDir},
     exit_status::{DONE, FAILED},
     flags::StudyFlags,
     interrupt,
@@ -20,16 +20,16 @@ use std::{path::Path, time::Instant};
 const PAGE: &str = "study.html";
 const JSON: &str = "study.json";
 
-/// The command.
+/// Runs `study`.
 pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
-    // Small enough to be typed again.
+    // Keep the seed short enough to retype.
     let seed = flags.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let batches = plan(flags, seed, catalogue)?;
     let signals = interrupt::Handler::install()?;
     Batch::check_disk()?;
     let directory = match &flags.out {
-        Some(given) => ReportFolder::given(given)?,
-        None => ReportFolder::new()?,
+        Some(given) => ReportDir::given(given)?,
+        None => ReportDir::new()?,
     };
     eshowln!("seed {seed}");
     signals.run(run(

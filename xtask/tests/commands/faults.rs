@@ -1,6 +1,6 @@
 //! Faults that meet: several on one node, restarts while they last, and the end of the command meanwhile.
 
-use super::{Folder, eventually, text, xtask};
+use super::{TestDir, eventually, text, xtask};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -8,10 +8,10 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-fn line(more: &str, folder: &Folder) -> Vec<String> {
+fn line(more: &str, directory: &TestDir) -> Vec<String> {
     let line = format!(
         "cluster --algorithm raft --warmup 0 --clients 2 --keys 10 --json {more} --out {}",
-        folder.text()
+        directory.text()
     );
     line.split_whitespace().map(str::to_owned).collect()
 }
@@ -38,9 +38,9 @@ pub(super) fn processes(named: &str) -> Vec<(Pid, String)> {
 
 #[test]
 fn faults_of_one_node_do_not_end_or_hinder_each_other() {
-    let folder = Folder::new("faults-meet");
+    let directory = TestDir::new("faults-meet");
     let faults = [
-        // Every process that is started again has to be told.
+        // This must be injected again into every restarted process.
         "drop:1%@0s",
         // The majority has a node that is down already.
         "kill:1@200ms+800ms",
@@ -54,7 +54,7 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
         "eio:2@1000000",
     ];
     let faults = faults.map(|fault| format!("--fault {fault}")).join(" ");
-    let line = line(&format!("--duration 3s {faults}"), &folder);
+    let line = line(&format!("--duration 3s {faults}"), &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
     let run = run_of(&output);
     let reasons = run["verdict"]["reasons"].to_string();
@@ -66,12 +66,12 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
     }
 }
 
-/// The next operation ended an outage that nothing had caused.
+/// Regression test: the next operation ended an outage that never happened.
 #[test]
 fn a_fault_whose_target_is_down_has_no_outage() {
-    let folder = Folder::new("faults-twice");
+    let directory = TestDir::new("faults-twice");
     let faults = "--duration 2s --fault kill:3@200ms --fault kill:3@400ms";
-    let line = line(faults, &folder);
+    let line = line(faults, &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
     let run = run_of(&output);
     let again = &run["faults"][1];
@@ -80,10 +80,10 @@ fn a_fault_whose_target_is_down_has_no_outage() {
     assert!(again["outage_ms"].is_null(), "{again}");
 }
 
-/// A stopped process answers nobody, and one that was started again knows nothing of the faults before.
+/// A paused process does not respond, and a restarted one knows nothing of earlier faults.
 #[test]
 fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
-    let folder = Folder::new("faults-stopped");
+    let directory = TestDir::new("faults-stopped");
     let faults = [
         "eio:1@1000000",
         "torn:1@500ms",
@@ -94,7 +94,7 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
         "kill:3@600ms",
     ];
     let faults = faults.map(|fault| format!("--fault {fault}")).join(" ");
-    let line = line(&format!("--duration 3s {faults}"), &folder);
+    let line = line(&format!("--duration 3s {faults}"), &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
     let reasons = run_of(&output)["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("broke off"), "{reasons}");
@@ -112,10 +112,10 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
 
 #[test]
 fn a_node_that_no_fault_was_to_end_ends_the_run() {
-    let folder = Folder::new("faults-casualty");
+    let directory = TestDir::new("faults-casualty");
     let faults = "--duration 5s --fault eio:2@1000000 --fault pause:2@0s+4s";
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line(faults, &folder))
+        .args(line(faults, &directory))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -134,12 +134,12 @@ fn a_node_that_no_fault_was_to_end_ends_the_run() {
 /// The run is over after two seconds, and the pause long after this test has failed.
 #[test]
 fn nobody_waits_for_a_fault_that_outlasts_the_run() {
-    let folder = Folder::new("faults-outlast");
+    let directory = TestDir::new("faults-outlast");
     let more = "--duration 2s --fault pause:3@100ms+5min";
-    let said = folder.0.join("said");
+    let said = directory.0.join("said");
     let file = fs::File::create(&said).expect("the folder is ours");
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line(more, &folder))
+        .args(line(more, &directory))
         .stdout(file.try_clone().expect("it is open"))
         .stderr(file)
         .spawn();
@@ -148,20 +148,20 @@ fn nobody_waits_for_a_fault_that_outlasts_the_run() {
     eventually("the command ends", || status().is_some());
     let said = fs::read_to_string(said).expect("it is text");
     assert_eq!(status().and_then(|status| status.code()), Some(0), "{said}");
-    let report = fs::read(folder.0.join("report.json")).expect("it was written");
+    let report = fs::read(directory.0.join("report.json")).expect("it was written");
     let report: Value = serde_json::from_slice(&report).expect("it is JSON");
     assert_eq!(report["runs"][0]["faults"][0]["node"], 3, "{report}");
 }
 
-/// An open loop, whose clients are started by a thread, and nodes on another machine, of which one is stopped and does
-/// not notice that its connection has ended.
+/// Covers an open loop, whose clients a thread starts, and remote nodes, of which one is paused and
+/// does not notice that its connection has closed.
 #[test]
 fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
-    let folder = Folder::new("faults-interrupted");
-    let [hosts, far] = ["hosts", "far"].map(|name| folder.0.join(name));
+    let directory = TestDir::new("faults-interrupted");
+    let [hosts, far] = ["hosts", "far"].map(|name| directory.0.join(name));
     // As with ssh, the command there has a session of its own, and outlives the process that is killed here.
-    let ssh = folder.ssh("setsid sh -c \"$2\"\nexit $?");
-    let program = folder.program();
+    let ssh = directory.ssh("setsid sh -c \"$2\"\nexit $?");
+    let program = directory.program();
     let place = format!("127.0.0.1 folder={} program={program}\n", far.display());
     fs::write(&hosts, place).expect("the folder is ours");
     let more = format!(
@@ -170,7 +170,7 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
         ssh.display()
     );
     let running = Command::new(&program)
-        .args(line(&more, &folder))
+        .args(line(&more, &directory))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();

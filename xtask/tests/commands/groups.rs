@@ -1,6 +1,6 @@
 //! Several replicated logs on each node, and transactions over replicated shards: measured and checked.
 
-use super::{Folder, text, with_costs, xtask};
+use super::{TestDir, text, with_costs, xtask};
 use serde_json::Value;
 use std::process::Output;
 
@@ -16,11 +16,11 @@ fn checked_run(line: &str) -> Value {
 
 #[test]
 fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
-    let folder = Folder::new("groups");
+    let directory = TestDir::new("groups");
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1500ms --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault kill:leader@300ms+300ms --json --out {}",
-        folder.text()
+        directory.text()
     );
     let output = with_costs(|| xtask(&line.split_whitespace().collect::<Vec<_>>()));
     let said = text(&output.stderr);
@@ -43,11 +43,11 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
 
 #[test]
 fn many_groups_whose_commands_are_carried_out_apart_are_linearizable() {
-    let folder = Folder::new("groups-apart");
+    let directory = TestDir::new("groups-apart");
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --apply-apart --check --timeout 10000 --json --out {}",
-        folder.text()
+        directory.text()
     );
     let run = checked_run(&line);
     let notes = run["verdict"]["reasons"].to_string();
@@ -56,11 +56,11 @@ fn many_groups_whose_commands_are_carried_out_apart_are_linearizable() {
 
 #[test]
 fn the_members_of_many_groups_change_under_load() {
-    let folder = Folder::new("groups-members");
+    let directory = TestDir::new("groups-members");
     let line = format!(
         "cluster --algorithm raft --groups 3 --duration 4 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault add:4@200ms --fault remove:2@2s --json --out {}",
-        folder.text()
+        directory.text()
     );
     let run = checked_run(&line);
     let notes: Vec<_> = run["faults"].as_array().expect("a list").iter().collect();
@@ -80,11 +80,11 @@ fn run_over_four_shards(output: &Output) -> Value {
 
 #[test]
 fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
-    let folder = Folder::new("shards");
+    let directory = TestDir::new("shards");
     let line = format!(
         "cluster --algorithm twophase --shards 4 --durability memory --duration 4 --warmup 0 \
          --clients 8 --keys 50 --read-ratio 0.3 --fault kill:leader@300ms --json --out {}",
-        folder.text()
+        directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let run = run_over_four_shards(&output);
@@ -97,11 +97,11 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
 
 #[test]
 fn transactions_over_shards_outlive_a_fault_in_every_second() {
-    let folder = Folder::new("shards-faults");
+    let directory = TestDir::new("shards-faults");
     let line = format!(
         "cluster --algorithm twophase --shards 4 --duration 7 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
          --fault kill:1@500ms+300ms --fault powerloss@1500ms+100ms --fault isolate:2@2500ms+500ms --json --out {}",
-        folder.text()
+        directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let run = run_over_four_shards(&output);

@@ -1,14 +1,14 @@
 //! Leaders are in the same places in every run, and their elections are counted.
 
-use super::{Folder, text, xtask};
+use super::{TestDir, text, xtask};
 use serde_json::Value;
 
 /// The runs of a `cluster` command, without baselines.
-fn runs(folder: &str, line: &str) -> Vec<Value> {
-    let folder = Folder::new(folder);
+fn runs(directory: &str, line: &str) -> Vec<Value> {
+    let directory = TestDir::new(directory);
     let line = format!(
         "cluster --durability memory --duration 1500ms --warmup 0 --clients 4 --keys 100 --json {line} --out {}",
-        folder.text()
+        directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let said = text(&output.stderr);
@@ -32,8 +32,8 @@ fn node_1_leads_in_every_run() {
 
 #[test]
 fn elections_are_counted_in_every_group_and_shards_say_that_theirs_are_not() {
-    let said = |folder, line| {
-        let reasons = runs(folder, line)[0]["verdict"]["reasons"].to_string();
+    let said = |directory, line| {
+        let reasons = runs(directory, line)[0]["verdict"]["reasons"].to_string();
         reasons.contains("elections: not counted")
     };
     assert!(!said("elections", "--algorithm raft --groups 3"));

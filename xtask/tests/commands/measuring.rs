@@ -1,15 +1,15 @@
 //! Invalid measurements: missing values, runs without a done operation, and reports without anything in
 //! common are no results.
 
-use super::{Folder, nodes_of, text, with_costs, xtask};
+use super::{TestDir, nodes_of, text, with_costs, xtask};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{fs, process::Output};
 
-fn cluster(line: &str, folder: &Folder) -> Output {
+fn cluster(line: &str, directory: &TestDir) -> Output {
     let line = format!(
         "cluster --algorithm raft --warmup 0 --durability memory --json {line} --out {}",
-        folder.text()
+        directory.text()
     );
     xtask(&line.split_whitespace().collect::<Vec<_>>())
 }
@@ -22,8 +22,8 @@ fn run_of(output: &Output) -> Value {
 /// A disk in memory reports every batch as written.
 #[test]
 fn operations_in_memory_cost_no_sync() {
-    let folder = Folder::new("memory");
-    let output = with_costs(|| cluster("--clients 2 --keys 10 --duration 1500ms", &folder));
+    let directory = TestDir::new("memory");
+    let output = with_costs(|| cluster("--clients 2 --keys 10 --duration 1500ms", &directory));
     assert!(output.status.success(), "{}", text(&output.stderr));
     let costs = run_of(&output)["per_operation"].clone();
     assert!(costs["messages"].as_f64() > Some(0.0), "{costs}");
@@ -33,11 +33,11 @@ fn operations_in_memory_cost_no_sync() {
 /// Every key exists with a value of the run's size, and the checker has its write.
 #[test]
 fn reads_find_what_they_read() {
-    let folder = Folder::new("reads");
+    let directory = TestDir::new("reads");
     let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
-    fs::create_dir_all(folder.text()).expect("the directory is ours");
-    let history = format!("{}/history.edn", folder.text());
-    let output = cluster(&format!("{line} --history {history}"), &folder);
+    fs::create_dir_all(directory.text()).expect("the directory is ours");
+    let history = format!("{}/history.edn", directory.text());
+    let output = cluster(&format!("{line} --history {history}"), &directory);
     let said = text(&output.stderr);
     assert!(output.status.success(), "{said}");
     assert!(said.contains("300 keys written"), "{said}");
@@ -57,9 +57,9 @@ fn reads_find_what_they_read() {
 /// No answer can arrive in time. Only the JSON once said why the command had failed.
 #[test]
 fn a_run_that_fails_the_command_is_named_beside_its_json() {
-    let folder = Folder::new("nothing-done");
+    let directory = TestDir::new("nothing-done");
     let line = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
-    let output = cluster(line, &folder);
+    let output = cluster(line, &directory);
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("problem: raft: nothing was done"), "{said}");
@@ -67,8 +67,8 @@ fn a_run_that_fails_the_command_is_named_beside_its_json() {
 
 #[test]
 fn an_operation_that_is_refused_every_time_ends_the_run_in_the_words_of_the_node() {
-    let folder = Folder::new("refused");
-    let output = cluster("--payload 2MiB --duration 1s", &folder);
+    let directory = TestDir::new("refused");
+    let output = cluster("--payload 2MiB --duration 1s", &directory);
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
@@ -85,12 +85,12 @@ fn an_operation_that_is_refused_every_time_ends_the_run_in_the_words_of_the_node
 
 #[test]
 fn a_fault_of_a_disk_that_never_struck_shows_nothing() {
-    let folder = Folder::new("missed");
+    let directory = TestDir::new("missed");
     for fault in ["enospc", "eio"] {
         let line = format!(
             "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --keys 10 --json --out {} \
              --fault {fault}:2@1000000",
-            folder.text()
+            directory.text()
         );
         let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
         let run = run_of(&output);
@@ -104,11 +104,11 @@ fn a_fault_of_a_disk_that_never_struck_shows_nothing() {
 /// write.
 #[test]
 fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
-    let folder = Folder::new("idle-disk");
+    let directory = TestDir::new("idle-disk");
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 2s --clients 1 --keys 10 --read-ratio 100% --json \
          --out {} --election-timeout 2s --fault torn:follower@1s",
-        folder.text()
+        directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let run = run_of(&output);
@@ -119,54 +119,54 @@ fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
 
 #[test]
 fn a_page_stays_whole_when_its_disk_is_full() {
-    let folder = Folder::new("full");
+    let directory = TestDir::new("full");
     let sample = include_str!("../../../bench/testdata/report.json");
-    fs::write(folder.0.join("report.json"), sample).expect("there is room");
-    assert!(xtask(&["report", folder.text()]).status.success());
-    let page = || fs::read(folder.0.join("report.html")).expect("it was written");
+    fs::write(directory.0.join("report.json"), sample).expect("there is room");
+    assert!(xtask(&["report", directory.text()]).status.success());
+    let page = || fs::read(directory.0.join("report.html")).expect("it was written");
     let before = page();
     // No file may have more than a block, and a write that goes beyond fails as on a full disk.
     let limited = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
     let mut report = std::process::Command::new("sh");
-    report.args(["-c", limited, env!("CARGO_BIN_EXE_xtask"), folder.text()]);
+    report.args(["-c", limited, env!("CARGO_BIN_EXE_xtask"), directory.text()]);
     let output = report.output().expect("there is a shell");
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("cannot write"), "{said}");
     assert!(page() == before, "the page has changed");
-    let left = fs::read_dir(&folder.0).expect("it is ours").count();
+    let left = fs::read_dir(&directory.0).expect("it is ours").count();
     assert_eq!(left, 2, "half a file is left");
 }
 
 /// As `compare <(ssh ci cat report.json) after` has it.
 #[test]
 fn a_report_is_read_from_a_pipe_too() {
-    let folder = Folder::new("piped");
+    let directory = TestDir::new("piped");
     let sample = include_str!("../../../bench/testdata/report.json");
-    fs::write(folder.0.join("report.json"), sample).expect("there is room");
+    fs::write(directory.0.join("report.json"), sample).expect("there is room");
     for command in ["report /dev/stdin", "compare /dev/stdin \"$1\""] {
         let piped = format!("cat \"$1/report.json\" | \"$0\" {command}");
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", &piped, env!("CARGO_BIN_EXE_xtask"), folder.text()]);
+        shell.args(["-c", &piped, env!("CARGO_BIN_EXE_xtask"), directory.text()]);
         let output = shell.output().expect("there is a shell");
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(0), "{command}: {said}");
         assert!(text(&output.stdout).contains("raft"), "{command}: {said}");
         let is_report = command.starts_with("report");
-        assert_eq!(said.contains("--into FOLDER"), is_report, "{said}");
+        assert_eq!(said.contains("--into DIR"), is_report, "{said}");
     }
 }
 
 #[test]
 fn reports_with_nothing_in_common_do_not_pass() {
-    let folder = Folder::new("nothing-in-common");
+    let directory = TestDir::new("nothing-in-common");
     let sample = include_str!("../../../bench/testdata/report.json");
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
     let mut write = |name: &str, payload: u32| {
         for run in report["runs"].as_array_mut().expect("a list") {
             run["payload"] = payload.into();
         }
-        let path = folder.0.join(name);
+        let path = directory.0.join(name);
         fs::create_dir_all(&path).expect("the folder is ours");
         // As PowerShell writes a redirected file: UTF-16 with a byte-order mark and carriage returns.
         let text = format!("\u{feff}{report:#}").replace('\n', "\r\n");
@@ -181,7 +181,7 @@ fn reports_with_nothing_in_common_do_not_pass() {
         assert_eq!(output.status.code(), Some(2), "{said}");
         assert!(said.contains("nothing was compared"), "{said}");
         assert!(said.contains("64 B") && said.contains("128 B"), "{said}");
-        assert!(said.contains("report A B --into FOLDER"), "{said}");
+        assert!(said.contains("report A B --into DIR"), "{said}");
         assert!(
             output.stdout.starts_with(b"not compared: "),
             "no empty table"
@@ -191,9 +191,9 @@ fn reports_with_nothing_in_common_do_not_pass() {
 
 #[test]
 fn several_reports_are_joined_into_a_new_one() {
-    let folder = Folder::new("joined");
+    let directory = TestDir::new("joined");
     let sample = include_str!("../../../bench/testdata/report.json");
-    let path = |name: &str| format!("{}/{name}", folder.text());
+    let path = |name: &str| format!("{}/{name}", directory.text());
     let write = |name: &str, text: &str| {
         fs::create_dir_all(path(name)).expect("the folder is ours");
         fs::write(path(name) + "/report.json", text).expect("there is room");
@@ -228,14 +228,14 @@ fn several_reports_are_joined_into_a_new_one() {
 /// It would have only our own nodes.
 #[test]
 fn a_report_beside_etcd_is_refused_where_etcd_is_missing() {
-    let folder = Folder::new("no-etcd");
-    let out = folder.0.join("report");
+    let directory = TestDir::new("no-etcd");
+    let out = directory.0.join("report");
     let mut peers = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
-    // No program is found in this folder.
+    // No program is found in this directory.
     peers
         .args(["peers", "--out"])
         .arg(&out)
-        .env("PATH", &folder.0);
+        .env("PATH", &directory.0);
     let output = peers.output().expect("it can be run");
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
@@ -246,12 +246,12 @@ fn a_report_beside_etcd_is_refused_where_etcd_is_missing() {
 /// So that a script which keeps only the end of the output still learns whether the comparison failed.
 #[test]
 fn a_comparison_that_nobody_reads_has_its_own_exit_status() {
-    let folder = Folder::new("unread");
+    let directory = TestDir::new("unread");
     let sample = include_str!("../../../bench/testdata/report.json");
-    fs::write(folder.0.join("report.json"), sample).expect("there is room");
+    fs::write(directory.0.join("report.json"), sample).expect("there is room");
     for words in [
-        &["compare", folder.text(), folder.text()][..],
-        &["report", folder.text()],
+        &["compare", directory.text(), directory.text()][..],
+        &["report", directory.text()],
         &["report", "--table"],
         &["sim", "--algorithm", "paxos", "--seeds", "3"],
     ] {
@@ -272,11 +272,11 @@ fn a_comparison_that_nobody_reads_has_its_own_exit_status() {
 
 #[test]
 fn settings_that_differ_between_two_reports_are_named() {
-    let folder = Folder::new("settings");
+    let directory = TestDir::new("settings");
     let sample = include_str!("../../../bench/testdata/report.json");
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
     let write = |name: &str, report: &Value| {
-        let path = folder.0.join(name);
+        let path = directory.0.join(name);
         fs::create_dir_all(&path).expect("the folder is ours");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
@@ -316,8 +316,8 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         path::Path,
         process::{Command, Stdio},
     };
-    let folder = Folder::new("commit");
-    let [tools, commit, copy] = ["tools", "commit", "copy"].map(|name| folder.0.join(name));
+    let directory = TestDir::new("commit");
+    let [tools, commit, copy] = ["tools", "commit", "copy"].map(|name| directory.0.join(name));
     fs::create_dir(&tools).expect("the folder is ours");
     // In a tree without changes `git status` prints nothing.
     let git = format!("#!/bin/sh\n[ $1 = status ] || cat {}\n", commit.display());
@@ -333,13 +333,13 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     let command = |program: &Path, out: &str| {
         let mut command = Command::new(program);
         command.args(line.split_whitespace()).arg("--out");
-        command.arg(folder.0.join(out)).env("PATH", &path);
-        command.env("CARGO_TARGET_DIR", folder.0.join("target"));
+        command.arg(directory.0.join(out)).env("PATH", &path);
+        command.env("CARGO_TARGET_DIR", directory.0.join("target"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         command
     };
     let environment = |out: &str| {
-        let report = fs::read(folder.0.join(out).join("report.json")).expect("it was written");
+        let report = fs::read(directory.0.join(out).join("report.json")).expect("it was written");
         let report: Value = serde_json::from_slice(&report).expect("it is JSON");
         report["environment"].clone()
     };
@@ -351,7 +351,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         .spawn()
         .expect("it can be run");
     let nodes = format!("target/cluster/raft-{}-0", running.id());
-    super::eventually("nodes start", || folder.0.join(&nodes).exists());
+    super::eventually("nodes start", || directory.0.join(&nodes).exists());
     fs::write(&commit, "later").expect("the folder is ours");
     assert!(running.wait().expect("it ends").success());
     let found = environment("new");
@@ -370,12 +370,12 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
 /// The flags of the measurement before, given once more by mistake.
 #[test]
 fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
-    let folder = Folder::new("report-again");
+    let directory = TestDir::new("report-again");
     let sample = include_str!("../../../bench/testdata/report.json");
-    let report = folder.0.join("report.json");
+    let report = directory.0.join("report.json");
     fs::write(&report, sample).expect("there is room");
     // No host is reached, so nothing is measured.
-    let output = cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &folder);
+    let output = cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &directory);
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
     let (warned, began) = (said.find("is replaced when"), said.find("\nseed "));
@@ -386,19 +386,19 @@ fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
 
 /// The first signal may come while the command makes certificates, before it waits for anything.
 #[test]
-fn an_early_interruption_leaves_no_folder() {
-    let folder = Folder::new("early");
-    let out = folder.0.join("report");
+fn an_early_interruption_leaves_no_directory() {
+    let directory = TestDir::new("early");
+    let out = directory.0.join("report");
     let mut running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["cluster", "--algorithm", "raft", "--duration", "600"])
         .arg("--out")
         .arg(&out)
-        .env("CARGO_TARGET_DIR", folder.text())
+        .env("CARGO_TARGET_DIR", directory.text())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())
         .spawn()
         .expect("it can be run");
-    let cluster = folder.0.join("cluster");
+    let cluster = directory.0.join("cluster");
     let cluster = cluster.join(format!("raft-{}-0", running.id()));
     super::eventually("its folder is there", || cluster.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
@@ -410,15 +410,16 @@ fn an_early_interruption_leaves_no_folder() {
 
 #[test]
 fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
-    let folder = Folder::new("unfinished");
-    let [report, unfinished] = ["report.json", "unfinished.json"].map(|name| folder.0.join(name));
+    let directory = TestDir::new("unfinished");
+    let [report, unfinished] =
+        ["report.json", "unfinished.json"].map(|name| directory.0.join(name));
     fs::write(&report, "an earlier one").expect("there is room");
     let short = "--clients 2 --keys 10 --duration 1500ms";
     let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
     let running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(
             line.split(' ')
-                .chain([folder.text()])
+                .chain([directory.text()])
                 .chain(short.split(' ')),
         )
         .stdout(std::process::Stdio::null())
@@ -438,27 +439,28 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
     assert!(shown.status.success(), "{}", text(&shown.stderr));
     assert!(text(&shown.stdout).contains("│ raft "));
 
-    assert!(cluster(short, &folder).status.success());
+    assert!(cluster(short, &directory).status.success());
     assert!(!unfinished.exists(), "it is not of this report");
-    assert!(!folder.0.join("unfinished.html").exists());
+    assert!(!directory.0.join("unfinished.html").exists());
 }
 
 /// Two of three nodes serve, and their figures counted as those of three.
 #[test]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
-    let folder = Folder::new("parted");
-    let [hosts, far] = ["hosts", "far"].map(|name| folder.0.join(name));
-    // Node 3 is cut off from the others. They may ask before it knows them, and are answered so late that it does by then.
+    let directory = TestDir::new("parted");
+    let [hosts, far] = ["hosts", "far"].map(|name| directory.0.join(name));
+    // Node 3 is partitioned from the others. They may query it before it knows them, and get the
+    // response only once it does.
     let script = r#"case "$2" in *node-3.pid*)
     file=$(echo "$2" | grep -o '[^ ]*node-3\.toml')
     printf '\n[link]\nseed = 1\ncommands = ["isolate", "delay clients 100ms"]\n' >> "$file" ;;
 esac
 exec sh -c "$2""#;
-    let ssh = folder.ssh(script);
+    let ssh = directory.ssh(script);
     let place = format!(
         "127.0.0.1 folder={} program={}\n",
         far.display(),
-        folder.program()
+        directory.program()
     );
     fs::write(&hosts, place).expect("the folder is ours");
     let line = format!(
@@ -466,7 +468,7 @@ exec sh -c "$2""#;
         hosts.display(),
         ssh.display()
     );
-    let output = cluster(&line, &folder);
+    let output = cluster(&line, &directory);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
     let run = run_of(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
@@ -478,35 +480,38 @@ exec sh -c "$2""#;
 /// Their figures would be taken for those of a disk.
 #[test]
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
-    let folder = Folder::new("far-memory");
-    let (ssh, hosts) = (folder.ssh("exec sh -c \"$2\""), folder.0.join("hosts"));
+    let directory = TestDir::new("far-memory");
+    let (ssh, hosts) = (
+        directory.ssh("exec sh -c \"$2\""),
+        directory.0.join("hosts"),
+    );
     let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
     let is_memory = mounts.contains(" /dev/shm tmpfs ");
-    let place = format!("127.0.0.1 folder=/dev/shm program={}", folder.program());
+    let place = format!("127.0.0.1 folder=/dev/shm program={}", directory.program());
     fs::write(&hosts, place).expect("the folder is ours");
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
         hosts.display(),
         ssh.display(),
-        folder.text()
+        directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let reasons = run_of(&output)["verdict"]["reasons"].to_string();
-    let warning = "memory: /dev/shm on host 127.0.0.1 is on a file system in memory";
+    let warning = "memory: /dev/shm on host 127.0.0.1 is on an in-memory file system";
     assert_eq!(reasons.contains(warning), is_memory, "{reasons}");
 }
 
 /// A file that several nodes share is not rewritten while one of them reads it.
 #[test]
 fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
-    let folder = Folder::new("one-host");
-    let ssh = folder.ssh("exec sh -c \"$2\"");
-    let (hosts, far) = (folder.0.join("hosts"), folder.0.join("far"));
+    let directory = TestDir::new("one-host");
+    let ssh = directory.ssh("exec sh -c \"$2\"");
+    let (hosts, far) = (directory.0.join("hosts"), directory.0.join("far"));
     let place = format!(
         "\u{feff}# mine\r\n127.0.0.1\u{a0}folder=“{}” program={}  \r\n",
         far.display(),
-        folder.program()
+        directory.program()
     );
     fs::write(&hosts, place).expect("the folder is ours");
     let line = format!(
@@ -516,7 +521,7 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
     );
     let line = format!(
         "cluster --algorithm raft --warmup 0 --durability memory {line} --out {}",
-        folder.text()
+        directory.text()
     );
     let mut running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line.split_whitespace())

@@ -1,6 +1,6 @@
 //! Variants, regions, sweeps, contention and `study`, on real nodes.
 
-use super::{Folder, text, xtask};
+use super::{TestDir, text, xtask};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -12,18 +12,18 @@ fn output_of(line: &str) -> Value {
 }
 
 /// The runs of a short `cluster` command. Its timeout is long, for a busy machine.
-fn runs_of(flags: &str, folder: &Folder) -> Vec<Value> {
+fn runs_of(flags: &str, directory: &TestDir) -> Vec<Value> {
     let report = output_of(&format!(
         "cluster {flags} --durability memory --warmup 0 --timeout 20s --json --out {}",
-        folder.text()
+        directory.text()
     ));
     report["runs"].as_array().expect("a list").clone()
 }
 
 #[test]
 fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
-    let folder = Folder::new("regions");
-    let file = folder.0.join("regions.csv");
+    let directory = TestDir::new("regions");
+    let file = directory.0.join("regions.csv");
     let matrix = "\u{feff}RTT;;\r\n;<b>near;=far;third\r\n<b>near;0;20,5;10\r\n=far;;0;20\r\n";
     fs::write(&file, matrix).expect("the folder is ours");
     let flags = format!(
@@ -31,7 +31,7 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
          --duration 700ms --check",
         file.display()
     );
-    let run = &runs_of(&flags, &folder)[0];
+    let run = &runs_of(&flags, &directory)[0];
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert_eq!(run["algorithm"], "raft");
     assert_eq!(run["options"], json!({"reads": "follower"}));
@@ -41,16 +41,16 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
     // least 20 ms from this site.
     let fastest = run["sites"][1]["latency_us"]["min"].as_u64();
     assert!(fastest >= Some(20_000), "{run}");
-    let page = fs::read_to_string(folder.0.join("report.html")).expect("it was written");
+    let page = fs::read_to_string(directory.0.join("report.html")).expect("it was written");
     assert!(page.contains("&lt;b&gt;near") && !page.contains("<b>near"));
 }
 
 #[test]
 fn paxos_loses_ballots_only_with_several_proposers() {
-    let folder = Folder::new("duel");
+    let directory = TestDir::new("duel");
     let flags = "--algorithm paxos:backoff=none --proposers 1,3 --clients 3 --keys 1 \
                  --link delay=1ms --duration 1 --check";
-    let runs = runs_of(flags, &folder);
+    let runs = runs_of(flags, &directory);
     let retries = |run: &Value| run["per_operation"]["retries"].as_f64();
     for run in &runs[..2] {
         assert_eq!(run["swept"], json!(["proposers"]));
@@ -65,16 +65,16 @@ fn paxos_loses_ballots_only_with_several_proposers() {
 
 #[test]
 fn load_comes_from_the_machines_of_the_sites() {
-    let folder = Folder::new("remote-load");
+    let directory = TestDir::new("remote-load");
     // Both machines print a banner, and machine `b` runs every command on a pseudo-terminal.
-    let ssh = folder.ssh(
+    let ssh = directory.ssh(
         r#"echo "$1 $2" >> ${0%/*}/commands
 printf 'Welcome\nLast login: never'
 [ "$1 $(uname)" = "b Linux" ] && SHELL=/bin/sh exec script -qec "$2" /dev/null
 exec sh -c "$2""#,
     );
-    let (far, hosts) = (folder.0.join("far"), folder.0.join("hosts"));
-    let place = format!("folder={} program={}", far.display(), folder.program());
+    let (far, hosts) = (directory.0.join("far"), directory.0.join("hosts"));
+    let place = format!("folder={} program={}", far.display(), directory.program());
     let lines = format!("127.0.0.1 ssh=a {place}\n127.0.0.1 ssh=b {place}\n");
     fs::write(&hosts, lines).expect("the folder is ours");
     let flags = format!(
@@ -82,12 +82,12 @@ exec sh -c "$2""#,
         hosts.display(),
         ssh.display()
     );
-    let run = &runs_of(&flags, &folder)[0];
+    let run = &runs_of(&flags, &directory)[0];
     assert_eq!(run["verdict"]["valid"], true, "{run}");
     for site in [0, 1] {
         assert!(run["sites"][site]["writes_us"].is_object(), "{run}");
     }
-    let commands = fs::read_to_string(folder.0.join("commands")).expect("ssh was used");
+    let commands = fs::read_to_string(directory.0.join("commands")).expect("ssh was used");
     let generators = commands.lines().filter(|line| line.contains(" load "));
     let machines: Vec<_> = generators.map(|line| &line[..1]).collect();
     assert!(
@@ -109,10 +109,10 @@ fn the_simulator_runs_variants_as_rows() {
 
 #[test]
 fn a_study_writes_one_page_and_its_json() {
-    let folder = Folder::new("study");
+    let directory = TestDir::new("study");
     let line = format!(
         "study latency --duration 300ms --repeat 1 --json --out {}",
-        folder.text()
+        directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let study: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -130,18 +130,18 @@ fn a_study_writes_one_page_and_its_json() {
     );
     assert!(study["conclusions"][0].is_string(), "{study}");
     for file in ["study.html", "study.json", "latency/report.json"] {
-        assert!(folder.0.join(file).is_file(), "{file}");
+        assert!(directory.0.join(file).is_file(), "{file}");
     }
 }
 
 /// Asserts that the last fault readmitted node 1, and that the history was checked.
 fn assert_readmitted(flags: &str, name: &str) {
-    let folder = Folder::new(name);
+    let directory = TestDir::new(name);
     let cluster = |seconds: u32| {
         let line = format!(
             "cluster {flags} --clients 2 --keys 50 --read-ratio 0.5 --warmup 0 --duration {seconds} \
              --json --out {}",
-            folder.text()
+            directory.text()
         );
         xtask(&line.split_whitespace().collect::<Vec<_>>())
     };

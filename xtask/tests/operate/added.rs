@@ -1,26 +1,26 @@
-//! Nodes that were added after the cluster was founded, and that no file lists.
+//! Nodes that were added after bootstrap, and that no file lists.
 
-use super::cluster::{Cluster, Folder, PATIENCE, listed, places};
+use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
 use std::{fs, path::Path, time::Instant};
 
 const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
 
 /// Has a node lead a group. One that has just started may not be connected yet.
-fn lead(folder: &Folder, node: &str, more: &[&str]) {
+fn lead(directory: &TestDir, node: &str, more: &[&str]) {
     let until = Instant::now() + PATIENCE;
     let words = [&["members", "--lead", node], more, &CONFIG].concat();
-    while !folder.run(&words).status.success() {
+    while !directory.run(&words).status.success() {
         assert!(Instant::now() < until, "node {node} never led: {more:?}");
     }
 }
 
-/// Its folder has no files of the nodes that the first operator has added.
+/// Its directory has no files of the nodes that the first operator has added.
 #[test]
 fn a_second_operator_adds_another_node_and_removes_none() {
-    let folder = Folder::new("second-operator");
-    let mut cluster = Cluster::found_groups(&folder, 3);
-    let at = cluster.add_node(&folder, 4);
-    let second = folder.0.join("second");
+    let directory = TestDir::new("second-operator");
+    let mut cluster = Cluster::found_groups(&directory, 3);
+    let at = cluster.add_node(&directory, 4);
+    let second = directory.0.join("second");
     fs::create_dir(&second).unwrap();
     for name in [
         "ca.pem",
@@ -33,7 +33,7 @@ fn a_second_operator_adds_another_node_and_removes_none() {
     }
     let add = |status, at: &str| {
         let words = ["members", "--config", "second/node-1.toml", "--add", at];
-        folder.ended(status, &words)
+        directory.ended(status, &words)
     };
     let said = add(0, &places(1)[0].to_string());
     assert!(said.contains("node 5 belongs to all 3 groups"), "{said}");
@@ -41,18 +41,18 @@ fn a_second_operator_adds_another_node_and_removes_none() {
     let said = add(2, &at);
     assert!(said.contains("with `--remove 4`"), "{said}");
     for group in ["1", "2", "3"] {
-        lead(&folder, "4", &["--group", group]);
+        lead(&directory, "4", &["--group", group]);
     }
 }
 
 #[test]
 fn an_add_that_was_cut_off_goes_on_with_the_same_node() {
-    let folder = Folder::new("add-again");
-    let cluster = Cluster::found_groups(&folder, 3);
-    let members = |words: &[&str]| folder.ended(0, &[&["members"], words, &CONFIG].concat());
+    let directory = TestDir::new("add-again");
+    let cluster = Cluster::found_groups(&directory, 3);
+    let members = |words: &[&str]| directory.ended(0, &[&["members"], words, &CONFIG].concat());
     let at = places(1)[0].to_string();
     let first = members(&["--add", &at]);
-    // As if the command had ended before the last group.
+    // As if the command had been interrupted before the last group.
     members(&["--remove", "4", "--group", "3"]);
     assert_eq!(members(&["--add", &at]), first);
     assert!(!cluster.config(5).exists(), "a member that never runs");
@@ -61,9 +61,9 @@ fn an_add_that_was_cut_off_goes_on_with_the_same_node() {
 
 #[test]
 fn clients_find_an_added_node_at_its_new_address() {
-    let folder = Folder::new("moved");
-    let mut cluster = Cluster::found(&folder, "raft");
-    let old = cluster.add_node(&folder, 4);
+    let directory = TestDir::new("moved");
+    let mut cluster = Cluster::found(&directory, "raft");
+    let old = cluster.add_node(&directory, 4);
     cluster.stop_node(4);
     let new = places(1)[0].to_string();
     let file = cluster.config(4);
@@ -71,35 +71,36 @@ fn clients_find_an_added_node_at_its_new_address() {
     fs::write(&file, text.replace(&old, &new)).unwrap();
     let move_to = |status, node: u16, to: &str| {
         let moved = format!("{node}={to}");
-        folder.ended(
+        directory.ended(
             status,
             &[&["members", "--move", &moved], &CONFIG[..]].concat(),
         )
     };
-    // The address of another node, by a slip: clients would be cut off once node 4 leads. That node may be down.
+    // Another node's address, given by mistake, would cut clients off once node 4 leads. That node
+    // may be down.
     let other = cluster.places[2].to_string();
     cluster.stop_node(3);
     let said = move_to(2, 4, &other);
     assert!(said.contains("node 3 has the address"), "{said}");
     cluster.start_node(3, Path::new(crate::program()));
     let said = move_to(2, 2, &new);
-    assert!(said.contains("node 2 is a founder"), "{said}");
+    assert!(said.contains("node 2 is an initial member"), "{said}");
     // It may be moved before it is started.
     let said = move_to(0, 4, &new);
     assert!(said.contains(&format!("node 4 is at {new}")), "{said}");
     cluster.start_node(4, Path::new(crate::program()));
     move_to(0, 4, &new);
-    lead(&folder, "4", &[]);
-    folder.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
+    lead(&directory, "4", &[]);
+    directory.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
 }
 
 /// The entry of the removed one has to stay in every file.
 #[test]
 fn a_founder_moves_to_the_address_of_a_removed_one() {
-    let folder = Folder::new("moved-founder");
-    let mut cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("moved-founder");
+    let mut cluster = Cluster::found(&directory, "raft");
     let removed = ["members", "--remove", "3"];
-    folder.ended(0, &[&removed[..], &CONFIG].concat());
+    directory.ended(0, &[&removed[..], &CONFIG].concat());
     cluster.stop_node(3);
     cluster.stop_node(2);
     let [from, to] = [1, 2].map(|place| cluster.places[place].to_string());
@@ -111,17 +112,17 @@ fn a_founder_moves_to_the_address_of_a_removed_one() {
     cluster.hang_up();
     cluster.start_node(2, Path::new(crate::program()));
     // Both have to vote for it.
-    folder.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
-    folder.ended(0, &[&["inspect"], &CONFIG[..]].concat());
+    directory.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
+    directory.ended(0, &[&["inspect"], &CONFIG[..]].concat());
 }
 
-/// Its `--rejoin` was cut off, and then it was started as on any other day.
+/// Its `--rejoin` was interrupted, and it was then started normally.
 #[test]
 fn a_node_that_its_groups_have_not_readmitted_is_no_healthy_voter() {
-    let folder = Folder::new("rejoin-cut-off");
-    let mut cluster = Cluster::found_groups(&folder, 2);
+    let directory = TestDir::new("rejoin-cut-off");
+    let mut cluster = Cluster::found_groups(&directory, 2);
     for group in ["1", "2"] {
-        lead(&folder, "1", &["--group", group]);
+        lead(&directory, "1", &["--group", group]);
     }
     cluster.stop_node(3);
     fs::rename(cluster.dir.join("data-3"), cluster.dir.join("data-3.old")).unwrap();
@@ -130,32 +131,32 @@ fn a_node_that_its_groups_have_not_readmitted_is_no_healthy_voter() {
     let lines = text.lines().filter(|line| !line.starts_with("disk = "));
     let lines: Vec<_> = ["joins = \"new\""].into_iter().chain(lines).collect();
     fs::write(&file, lines.join("\n")).unwrap();
-    folder.ended(0, &["node", "--config", "old/node-3.toml", "--format"]);
+    directory.ended(0, &["node", "--config", "old/node-3.toml", "--format"]);
     cluster.start_node(3, Path::new(crate::program()));
     let until = Instant::now() + PATIENCE;
     loop {
-        let output = folder.run(&[&["inspect"], &CONFIG[..]].concat());
+        let output = directory.run(&[&["inspect"], &CONFIG[..]].concat());
         let table = String::from_utf8(output.stdout).unwrap();
         if table.contains("does not vote in 2 of 2 groups: stop it, and repeat node --rejoin") {
             break;
         }
         assert!(Instant::now() < until, "{table}");
     }
-    let said = folder.ended(2, &[&["members", "--promote", "3"], &CONFIG[..]].concat());
+    let said = directory.ended(2, &[&["members", "--promote", "3"], &CONFIG[..]].concat());
     assert!(said.contains("repeat `node --rejoin`"), "{said}");
 }
 
-/// The file of the node lists the founders only.
+/// The node's file lists only the initial members.
 #[test]
 fn a_node_rejoins_when_all_founders_have_been_replaced() {
-    let folder = Folder::new("rejoin-replaced");
-    let mut cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("rejoin-replaced");
+    let mut cluster = Cluster::found(&directory, "raft");
     for node in 4..=6 {
-        cluster.add_node(&folder, node);
+        cluster.add_node(&directory, node);
     }
     for node in ["1", "2", "3"] {
         let remove = ["members", "--config", "old/node-5.toml", "--remove", node];
-        folder.ended(0, &remove);
+        directory.ended(0, &remove);
         cluster.stop_node(node.parse().unwrap());
     }
     cluster.kill_node(4);
@@ -168,28 +169,28 @@ fn a_node_rejoins_when_all_founders_have_been_replaced() {
 #[test]
 fn a_node_that_founded_its_cluster_alone_rejoins() {
     for groups in [1, 2] {
-        let folder = Folder::new("rejoin-alone");
+        let directory = TestDir::new("rejoin-alone");
         let places = places(1);
-        folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-        let file = folder.0.join("old/node-1.toml");
+        directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+        let file = directory.0.join("old/node-1.toml");
         let text = fs::read_to_string(&file).unwrap();
         let older = format!("groups = {groups}\n{text}");
         fs::write(&file, &older).unwrap();
-        let mut cluster = Cluster::start(folder.0.join("old"), places);
-        let [two, three] = [2, 3].map(|node| cluster.add_node(&folder, node));
+        let mut cluster = Cluster::start(directory.0.join("old"), places);
+        let [two, three] = [2, 3].map(|node| cluster.add_node(&directory, node));
         cluster.kill_node(1);
         fs::remove_dir_all(cluster.dir.join("data-1")).unwrap();
         cluster.rejoin_node(1);
         cluster.until_logged(1, "votes again");
         let check = [&["node", "--check"], &CONFIG[..]].concat();
-        folder.ended(0, &check);
+        directory.ended(0, &check);
 
         let newer = fs::read_to_string(&file).unwrap();
         fs::write(&file, &older).unwrap();
         cluster.hang_up();
         cluster.until_logged(1, &format!("change of node 2 ({two}), 3 ({three})"));
         cluster.stop_node(1);
-        let said = folder.ended(2, &check);
+        let said = directory.ended(2, &check);
         let (_, unlisted) = said
             .split_once("a [[peer]] with the address of each")
             .unwrap();
@@ -200,22 +201,22 @@ fn a_node_that_founded_its_cluster_alone_rejoins() {
         let added = newer.match_indices("[[peer]]").nth(1).unwrap().0;
         lines.push(&newer[added..]);
         fs::write(&file, lines.join("\n")).unwrap();
-        folder.ended(0, &check);
+        directory.ended(0, &check);
         cluster.start_node(1, Path::new(crate::program()));
-        lead(&folder, "1", &["--group", "1"][..2 * (groups - 1)]);
+        lead(&directory, "1", &["--group", "1"][..2 * (groups - 1)]);
     }
 }
 
 #[test]
 fn added_nodes_are_shown_without_a_majority_too() {
-    let folder = Folder::new("inspect-minority");
-    let mut cluster = Cluster::found_groups(&folder, 2);
-    cluster.add_node(&folder, 4);
-    cluster.add_node(&folder, 5);
+    let directory = TestDir::new("inspect-minority");
+    let mut cluster = Cluster::found_groups(&directory, 2);
+    cluster.add_node(&directory, 4);
+    cluster.add_node(&directory, 5);
     for node in [1, 2, 4] {
         cluster.kill_node(node);
     }
-    let output = folder.run(&[&["inspect"], &CONFIG[..]].concat());
+    let output = directory.run(&[&["inspect"], &CONFIG[..]].concat());
     let table = String::from_utf8(output.stdout).unwrap();
     let problems = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{problems}");
@@ -226,18 +227,18 @@ fn added_nodes_are_shown_without_a_majority_too() {
 
 #[test]
 fn an_add_that_is_refused_leaves_no_files() {
-    let folder = Folder::new("add-refused");
-    let cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("add-refused");
+    let cluster = Cluster::found(&directory, "raft");
     let add = |status, at: &str| {
         let words = [&["members", "--add", at], &CONFIG[..]].concat();
-        folder.ended(status, &words)
+        directory.ended(status, &words)
     };
-    // The log of a group says nothing of where its founders are.
+    // A group's log holds no addresses for its initial members.
     let said = add(2, &cluster.places[2].to_string());
     assert!(said.contains("node 3 has the address"), "{said}");
     assert!(!cluster.config(4).exists());
 
-    // Nothing can be written in place of a folder, nor on a full disk.
+    // Nothing can be written in place of a directory, nor on a full disk.
     let at = places(1)[0].to_string();
     let in_the_way = cluster.dir.join("node-4.toml.new");
     fs::create_dir(&in_the_way).unwrap();
@@ -256,17 +257,17 @@ fn an_add_that_is_refused_leaves_no_files() {
 /// Clients outside reach it by that name alone, and its own file has where it listens.
 #[test]
 fn a_node_that_rejoins_keeps_the_address_that_its_group_knows() {
-    let folder = Folder::new("rejoin-moved");
-    let mut cluster = Cluster::found(&folder, "raft");
-    let at = cluster.add_node(&folder, 4);
+    let directory = TestDir::new("rejoin-moved");
+    let mut cluster = Cluster::found(&directory, "raft");
+    let at = cluster.add_node(&directory, 4);
     let named = at.replace("127.0.0.1", "localhost");
     let moved = format!("4={named}");
-    folder.ended(0, &[&["members", "--move", &moved], &CONFIG[..]].concat());
+    directory.ended(0, &[&["members", "--move", &moved], &CONFIG[..]].concat());
     cluster.kill_node(4);
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);
     cluster.until_logged(4, "votes again");
-    let status = folder.ended(0, &[&["inspect", "--json"], &CONFIG[..]].concat());
+    let status = directory.ended(0, &[&["inspect", "--json"], &CONFIG[..]].concat());
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     // Node 4 may not have heard yet that it votes.
     let mut members = ["voters", "learners"]

@@ -1,6 +1,6 @@
-//! Backups under load, and new clusters of different sizes founded from them.
+//! Backups under load, and restores into new clusters of different sizes.
 
-use super::cluster::{Cluster, Folder, Load, PATIENCE, call, keys, listed, places};
+use super::cluster::{Cluster, Load, PATIENCE, TestDir, call, keys, listed, places};
 use bytes::Bytes;
 use consensus_core::{ClientId, contract::register::Version, kv};
 use net_quic::{
@@ -30,8 +30,8 @@ fn once() -> Option<kv::Operation> {
 }
 
 async fn backed_up_and_restored(algorithm: &str, other: &str) {
-    let folder = Folder::new(&format!("backup-{algorithm}"));
-    let mut old = Cluster::found(&folder, algorithm);
+    let directory = TestDir::new(&format!("backup-{algorithm}"));
+    let mut old = Cluster::found(&directory, algorithm);
     let client = old.client("client");
     call(&client, CUSTOMER, 0, None).await;
     let done = call(&client, CUSTOMER, 1, once()).await;
@@ -40,14 +40,15 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
     let acknowledged = load.written.load(SeqCst);
     let backup = |file: &str| {
         let words = ["backup", file, "--config", "old/node-1.toml"];
-        folder.ended(0, &words)
+        directory.ended(0, &words)
     };
     let said = tokio::task::block_in_place(|| backup("state.backup"));
     assert!(said.contains("is whole"), "{said}");
     load.more(50).await;
     let written = load.end().await;
-    // The cluster goes on, and a later backup succeeds too. A link leads to the disk that is meant for it.
-    let (link, disk) = (folder.0.join("later.backup"), folder.0.join("disk"));
+    // The cluster keeps serving, and a later backup succeeds too. It is written through a symlink
+    // to another disk.
+    let (link, disk) = (directory.0.join("later.backup"), directory.0.join("disk"));
     fs::create_dir(&disk).unwrap();
     symlink("disk/later.backup", &link).unwrap();
     tokio::task::block_in_place(|| backup("later.backup"));
@@ -55,22 +56,25 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
     Backup::verify(&disk.join("later.backup")).unwrap();
     old.kill();
 
-    folder.ended(0, &["backup", "--verify", "state.backup"]);
-    let mut bytes = fs::read(folder.0.join("state.backup")).unwrap();
+    directory.ended(0, &["backup", "--verify", "state.backup"]);
+    let mut bytes = fs::read(directory.0.join("state.backup")).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(folder.0.join("rotten.backup"), bytes).unwrap();
-    let said = folder.ended(1, &["backup", "--verify", "rotten.backup"]);
+    fs::write(directory.0.join("rotten.backup"), bytes).unwrap();
+    let said = directory.ended(1, &["backup", "--verify", "rotten.backup"]);
     assert!(said.contains("rotten.backup is damaged at byte"), "{said}");
     let at = listed(&places(1));
-    let said = folder.ended(2, &["restore", "rotten.backup", "rotten", "--at", &at]);
-    assert!(said.contains("take an older backup") && !folder.0.join("rotten").exists());
+    let said = directory.ended(2, &["restore", "rotten.backup", "rotten", "--at", &at]);
+    assert!(said.contains("take an older backup") && !directory.0.join("rotten").exists());
 
-    let (whole, stopped) = (Backup::verify(&folder.0.join("state.backup")), true.into());
-    let into = folder.0.join("stopped");
+    let (whole, stopped) = (
+        Backup::verify(&directory.0.join("state.backup")),
+        true.into(),
+    );
+    let into = directory.0.join("stopped");
     let restored = recovery::restore_unless::<Raft>(&stopped, &whole.unwrap(), &into, &places(1));
     assert!(matches!(restored, Err(RecoveryError::Stopped)));
-    assert_eq!(folder.named("stopped"), 0, "a copy of the data is left");
+    assert_eq!(directory.named("stopped"), 0, "a copy of the data is left");
 
     let mut counts = Vec::new();
     for (size, into) in [(1, algorithm), (3, algorithm), (5, algorithm), (3, other)] {
@@ -85,8 +89,8 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
             "--algorithm",
             into,
         ];
-        folder.ended(0, &words);
-        let new = Cluster::start(folder.0.join(&name), places);
+        directory.ended(0, &words);
+        let new = Cluster::start(directory.0.join(&name), places);
         let client = new.client("client");
         // The client sends the same call to the new cluster, as if it had not received the answer.
         assert_eq!(call(&client, CUSTOMER, 1, once()).await, done, "{name}");
@@ -121,17 +125,18 @@ async fn a_backup_of_multipaxos_is_restored_on_any_number_of_nodes_with_its_sess
     backed_up_and_restored("multipaxos", "Raft").await;
 }
 
-/// Starts a backup that would take minutes, and waits until some of it has arrived. `setting`: what a shell does before.
-fn slow_backup(folder: &Folder, setting: &str) -> Child {
+/// Starts a backup that would take minutes, and waits until some of it has arrived. `setting` is a
+/// shell command to run first.
+fn slow_backup(directory: &TestDir, setting: &str) -> Child {
     let line = "exec \"$0\" backup state.backup --per-second 1 --config old/node-1.toml";
     let backup = Command::new("sh")
         .args(["-c", &format!("{setting}{line}")])
         .arg(crate::program())
-        .current_dir(&folder.0)
+        .current_dir(&directory.0)
         .spawn()
         .unwrap();
     let until = Instant::now() + PATIENCE;
-    let part = folder.0.join("state.backup.part");
+    let part = directory.0.join("state.backup.part");
     while !fs::metadata(&part).is_ok_and(|part| part.len() > 0) {
         assert!(Instant::now() < until, "nothing arrives");
         thread::sleep(Duration::from_millis(5));
@@ -149,17 +154,17 @@ fn ignores_hangup(process: &Child) -> bool {
 /// By Ctrl-C, or because the connection to its terminal broke.
 #[test]
 fn an_interrupted_backup_leaves_no_copy_of_the_data() {
-    let folder = Folder::new("backup-interrupted");
-    let cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("backup-interrupted");
+    let cluster = Cluster::found(&directory, "raft");
     let config = ["--config", "old/node-1.toml"];
-    folder.ended(0, &[&["kv", "greeting", "hello"], &config[..]].concat());
+    directory.ended(0, &[&["kv", "greeting", "hello"], &config[..]].concat());
     let ended_by = |mut backup: Child, signal: Signal| {
         kill_process(Pid::from_child(&backup), signal).unwrap();
         assert_eq!(backup.wait().unwrap().code(), Some(130));
-        assert_eq!(folder.named("state.backup"), 0);
+        assert_eq!(directory.named("state.backup"), 0);
     };
-    ended_by(slow_backup(&folder, ""), Signal::INT);
-    let backup = slow_backup(&folder, "");
+    ended_by(slow_backup(&directory, ""), Signal::INT);
+    let backup = slow_backup(&directory, "");
     // The tests themselves may run under `nohup`.
     let signal = match ignores_hangup(&backup) {
         true => Signal::TERM,
@@ -167,7 +172,7 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     };
     ended_by(backup, signal);
     // As `nohup` starts it.
-    let backup = slow_backup(&folder, "trap '' HUP; ");
+    let backup = slow_backup(&directory, "trap '' HUP; ");
     assert!(ignores_hangup(&backup), "it would end with its terminal");
     ended_by(backup, Signal::INT);
     drop(cluster);
@@ -176,24 +181,24 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
 /// It waited for a leader, which such a group never has.
 #[test]
 fn a_backup_of_a_group_without_a_log_says_so() {
-    let folder = Folder::new("backup-paxos");
-    let cluster = Cluster::found(&folder, "paxos");
+    let directory = TestDir::new("backup-paxos");
+    let cluster = Cluster::found(&directory, "paxos");
     let backup = ["backup", "state.backup", "--config", "old/node-1.toml"];
-    let said = folder.ended(2, &backup);
+    let said = directory.ended(2, &backup);
     assert!(said.contains("keeps no state"), "{said}");
-    assert_eq!(folder.named("state.backup"), 0);
+    assert_eq!(directory.named("state.backup"), 0);
     drop(cluster);
 }
 
 /// Regression test: the command waited ten minutes for the dead node, without any output.
 #[test]
 fn a_backup_moves_to_another_node_when_its_source_dies() {
-    let folder = Folder::new("backup-failover");
-    let mut cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("backup-failover");
+    let mut cluster = Cluster::found(&directory, "raft");
     // Three chunks of at most 1 MiB, so that the copy can be interrupted.
     let value = "x".repeat(110_000);
     for key in 0..20 {
-        folder.ended(
+        directory.ended(
             0,
             &[
                 "kv",
@@ -207,14 +212,14 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
     let line = "backup state.backup --per-second 1MiB --config old/node-1.toml";
     let backup = Command::new(crate::program())
         .args(line.split(' '))
-        .current_dir(&folder.0)
+        .current_dir(&directory.0)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let copied = || fs::metadata(folder.0.join("state.backup.part")).map(|part| part.len());
+    let copied = || fs::metadata(directory.0.join("state.backup.part")).map(|part| part.len());
     let until = Instant::now() + PATIENCE;
-    while !copied().is_ok_and(|bytes| bytes > 0) && !folder.0.join("state.backup").exists() {
+    while !copied().is_ok_and(|bytes| bytes > 0) && !directory.0.join("state.backup").exists() {
         assert!(Instant::now() < until, "nothing arrives");
         thread::sleep(Duration::from_millis(5));
     }
@@ -230,7 +235,7 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
     let output = backup.wait_with_output().unwrap();
     let errors = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{errors}");
-    Backup::verify(&folder.0.join("state.backup")).unwrap();
+    Backup::verify(&directory.0.join("state.backup")).unwrap();
     let warning = format!("warning: node {source} failed, trying another node");
     if is_interrupted {
         assert!(errors.contains(&warning), "{errors}");

@@ -1,6 +1,6 @@
 //! Certificates whose keys have leaked.
 
-use super::cluster::{Cluster, Folder, PATIENCE, listed, places};
+use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use std::{
     fs::{self, File},
@@ -24,24 +24,24 @@ gmvFUiQd4CyB1PPESFq1qdbO0fMiBw==
 
 #[test]
 fn a_replaced_key_is_refused_and_the_new_one_taken() {
-    let folder = Folder::new("replaced");
+    let directory = TestDir::new("replaced");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    fs::create_dir(folder.0.join("stolen")).unwrap();
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    fs::create_dir(directory.0.join("stolen")).unwrap();
     for name in ["operator.pem", "operator.key", "ca.pem"] {
-        let (from, to) = (folder.0.join("old"), folder.0.join("stolen"));
+        let (from, to) = (directory.0.join("old"), directory.0.join("stolen"));
         fs::copy(from.join(name), to.join(name)).unwrap();
     }
-    let cluster = Cluster::start(folder.0.join("old"), places);
+    let cluster = Cluster::start(directory.0.join("old"), places);
     let kv = ["kv", "key", "value", "--config", "old/node-1.toml"];
     let stolen = [&kv[..], &["--operator", "stolen"]].concat();
-    folder.ended(0, &stolen);
+    directory.ended(0, &stolen);
 
     // The certificate that was stolen with the key is no longer the newest one.
-    folder.ended(0, &["certs", "old", "--renew"]);
-    folder.ended(0, &["certs", "old", "--replace", "operator"]);
+    directory.ended(0, &["certs", "old", "--renew"]);
+    directory.ended(0, &["certs", "old", "--replace", "operator"]);
     // The list still names the certificate that was replaced before.
-    folder.ended(0, &["certs", "old", "--replace", "client"]);
+    directory.ended(0, &["certs", "old", "--replace", "client"]);
     let file = cluster.config(1);
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("[identity]\n", "[identity]\nrevoked = \"revoked.pem\"\n");
@@ -49,59 +49,59 @@ fn a_replaced_key_is_refused_and_the_new_one_taken() {
     cluster.hang_up();
     cluster.until_logged(1, "and the revoked ones are refused");
     let until = Instant::now() + PATIENCE;
-    while folder.run(&stolen).status.success() {
+    while directory.run(&stolen).status.success() {
         assert!(Instant::now() < until, "the old key is still taken");
     }
-    folder.ended(0, &kv);
+    directory.ended(0, &kv);
 
     // The second time as after a full disk: the new certificate is there, and the new key is not.
-    let key = folder.0.join("old/node-1.key");
+    let key = directory.0.join("old/node-1.key");
     let stolen = fs::read(&key).unwrap();
-    folder.ended(0, &["certs", "old", "--replace", "node-1"]);
+    directory.ended(0, &["certs", "old", "--replace", "node-1"]);
     fs::write(&key, stolen).unwrap();
-    folder.ended(0, &["certs", "old", "--replace", "node-1"]);
+    directory.ended(0, &["certs", "old", "--replace", "node-1"]);
     // The process at the address still has the old key.
-    folder.ended(2, &kv);
+    directory.ended(2, &kv);
     cluster.hang_up();
     let until = Instant::now() + PATIENCE;
-    while !folder.run(&kv).status.success() {
+    while !directory.run(&kv).status.success() {
         assert!(Instant::now() < until, "the node does not use its new key");
     }
-    let said = folder.ended(2, &["certs", "old", "--replace", "node-9"]);
+    let said = directory.ended(2, &["certs", "old", "--replace", "node-9"]);
     assert!(said.contains("no certificate"), "{said}");
 }
 
 /// Its file comes from the command that adds it.
 #[test]
 fn a_node_that_is_added_later_refuses_revoked_certificates_too() {
-    let folder = Folder::new("revoked-added");
+    let directory = TestDir::new("revoked-added");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    fs::create_dir(folder.0.join("stolen")).unwrap();
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    fs::create_dir(directory.0.join("stolen")).unwrap();
     for name in ["operator.pem", "operator.key", "ca.pem"] {
-        let (from, to) = (folder.0.join("old"), folder.0.join("stolen"));
+        let (from, to) = (directory.0.join("old"), directory.0.join("stolen"));
         fs::copy(from.join(name), to.join(name)).unwrap();
     }
-    folder.ended(0, &["certs", "old", "--replace", "operator"]);
-    let file = folder.0.join("old/node-1.toml");
+    directory.ended(0, &["certs", "old", "--replace", "operator"]);
+    let file = directory.0.join("old/node-1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("[identity]\n", "[identity]\nrevoked = \"revoked.pem\"\n");
     fs::write(&file, text).unwrap();
-    let mut cluster = Cluster::start(folder.0.join("old"), places);
-    cluster.add_node(&folder, 2);
+    let mut cluster = Cluster::start(directory.0.join("old"), places);
+    cluster.add_node(&directory, 2);
     let inspect = ["inspect", "--config", "old/node-2.toml"];
-    folder.ended(0, &inspect);
-    let said = folder.ended(2, &[&inspect[..], &["--operator", "stolen"]].concat());
+    directory.ended(0, &inspect);
+    let said = directory.ended(2, &[&inspect[..], &["--operator", "stolen"]].concat());
     assert!(said.contains("no node answers"), "{said}");
 }
 
 /// Its key is lost, so that certificates cannot be renewed. The node runs all the while.
 #[test]
 fn an_authority_is_replaced_while_the_cluster_runs() {
-    let folder = Folder::new("authority");
+    let directory = TestDir::new("authority");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let (old, stolen) = (folder.0.join("old"), folder.0.join("stolen"));
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let (old, stolen) = (directory.0.join("old"), directory.0.join("stolen"));
     fs::create_dir(&stolen).unwrap();
     for name in ["operator.pem", "operator.key"] {
         fs::copy(old.join(name), stolen.join(name)).unwrap();
@@ -109,29 +109,30 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
     let cluster = Cluster::start(old.clone(), places);
     let kv = ["kv", "key", "value", "--config", "old/node-1.toml"];
     let with_old = [&kv[..], &["--operator", "stolen"]].concat();
-    folder.ended(0, &kv);
+    directory.ended(0, &kv);
     fs::remove_file(old.join("ca.key")).unwrap();
-    let certs = |status, words: &[&str]| folder.ended(status, &[&["certs", "old"], words].concat());
+    let certs =
+        |status, words: &[&str]| directory.ended(status, &[&["certs", "old"], words].concat());
     certs(2, &["--renew"]);
     for step in [&["--replace", "ca"][..], &["--renew"], &["--drop-old-ca"]] {
-        // A step that was cut off is repeated.
+        // An interrupted step is repeated.
         certs(0, step);
         certs(0, step);
         if step == ["--replace", "ca"] {
             let said = certs(2, &["--drop-old-ca"]);
             assert!(said.contains("--renew"), "{said}");
-            // Whoever has a certificate of the old authority trusts both.
+            // A holder of a certificate from the old CA trusts both CAs.
             fs::copy(old.join("ca.pem"), stolen.join("ca.pem")).unwrap();
-            folder.ended(0, &with_old);
+            directory.ended(0, &with_old);
         }
         cluster.hang_up();
         let until = Instant::now() + PATIENCE;
-        while !folder.run(&kv).status.success() {
+        while !directory.run(&kv).status.success() {
             assert!(Instant::now() < until, "no service after {step:?}");
         }
     }
     let until = Instant::now() + PATIENCE;
-    while folder.run(&with_old).status.success() {
+    while directory.run(&with_old).status.success() {
         assert!(Instant::now() < until, "the old authority is still trusted");
     }
 }
@@ -139,13 +140,13 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
 /// Otherwise it looks as if the node used the new certificate, when another copy of its files was renewed.
 #[test]
 fn a_node_tells_how_long_the_certificate_is_valid_that_it_has_read() {
-    let folder = Folder::new("read-again");
+    let directory = TestDir::new("read-again");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let cluster = Cluster::start(folder.0.join("old"), places);
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let cluster = Cluster::start(directory.0.join("old"), places);
     let kv = ["kv", "key", "value", "--config", "old/node-1.toml"];
-    folder.ended(0, &kv);
-    folder.ended(0, &["certs", "old", "--renew", "--days", "200"]);
+    directory.ended(0, &kv);
+    directory.ended(0, &["certs", "old", "--renew", "--days", "200"]);
     cluster.hang_up();
     cluster.until_logged(1, "the certificate is valid for 199 days");
 }
@@ -154,32 +155,32 @@ fn a_node_tells_how_long_the_certificate_is_valid_that_it_has_read() {
 /// authority that no node knows.
 #[test]
 fn an_authority_is_replaced_again_when_its_key_leaks_during_the_exchange() {
-    let folder = Folder::new("authority-again");
-    folder.ended(0, &["certs", "new", "--nodes", "1"]);
+    let directory = TestDir::new("authority-again");
+    directory.ended(0, &["certs", "new", "--nodes", "1"]);
     let certs = |words: &[&str]| {
-        let output = folder.run(&[&["certs", "new"], words].concat());
+        let output = directory.run(&[&["certs", "new"], words].concat());
         let said = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.success(), "{said}");
         said
     };
-    let key = || fs::read(folder.0.join("new/ca.key")).unwrap();
+    let key = || fs::read(directory.0.join("new/ca.key")).unwrap();
     let replace = ["--replace", "ca"];
-    assert!(!certs(&replace).contains("goes on"));
+    assert!(!certs(&replace).contains("resuming"));
     let leaked = key();
-    // It was cut off, as far as the operator knows.
+    // The operator believes that the command was interrupted.
     let said = certs(&replace);
     assert!(
-        said.contains("goes on") && said.contains("delete new/ca.key"),
+        said.contains("resuming") && said.contains("delete new/ca.key"),
         "{said}"
     );
     assert_eq!(key(), leaked);
-    // A copy of the folder may have lost its access rights.
+    // A copy of the directory may have lost its access rights.
     let allow = |mode| {
         let mode = fs::Permissions::from_mode(mode);
-        fs::set_permissions(folder.0.join("new/ca.key"), mode).unwrap();
+        fs::set_permissions(directory.0.join("new/ca.key"), mode).unwrap();
     };
     allow(0o644);
-    let said = folder.ended(2, &[&["certs", "new"], &replace[..]].concat());
+    let said = directory.ended(2, &[&["certs", "new"], &replace[..]].concat());
     assert!(
         said.contains("chmod 600") && said.contains("delete new/ca.key"),
         "{said}"
@@ -188,19 +189,19 @@ fn an_authority_is_replaced_again_when_its_key_leaks_during_the_exchange() {
     allow(0o600);
 
     certs(&["--renew"]);
-    let trusted = || fs::read_to_string(folder.0.join("new/ca.pem")).unwrap();
+    let trusted = || fs::read_to_string(directory.0.join("new/ca.pem")).unwrap();
     let before = trusted();
-    let said = folder.ended(2, &[&["certs", "new"], &replace[..]].concat());
+    let said = directory.ended(2, &[&["certs", "new"], &replace[..]].concat());
     assert!(
         said.contains("new --renew`") && said.contains("delete new/ca.key"),
         "{said}"
     );
     assert_eq!((key(), trusted()), (leaked.clone(), before));
 
-    fs::remove_file(folder.0.join("new/ca.key")).unwrap();
+    fs::remove_file(directory.0.join("new/ca.key")).unwrap();
     let said = certs(&replace);
     assert!(
-        said.contains("copied it before") && !said.contains("goes on"),
+        said.contains("copied it before") && !said.contains("resuming"),
         "{said}"
     );
     assert_ne!(key(), leaked);
@@ -212,9 +213,9 @@ fn an_authority_is_replaced_again_when_its_key_leaks_during_the_exchange() {
 /// Otherwise the second writes a list of revoked certificates without those of the first.
 #[test]
 fn commands_that_change_certificates_wait_for_each_other() {
-    let folder = Folder::new("certs-locked");
-    folder.ended(0, &["certs", "new", "--nodes", "1"]);
-    let held = File::open(folder.0.join("new")).unwrap();
+    let directory = TestDir::new("certs-locked");
+    directory.ended(0, &["certs", "new", "--nodes", "1"]);
+    let held = File::open(directory.0.join("new")).unwrap();
     for words in [
         &["--replace", "client"][..],
         &["--replace", "ca"],
@@ -225,7 +226,7 @@ fn commands_that_change_certificates_wait_for_each_other() {
         let mut command = Command::new(crate::program());
         let command = command.args(["certs", "new"]).args(words);
         let command = command.stdout(Stdio::null()).stderr(Stdio::null());
-        let mut running = command.current_dir(&folder.0).spawn().unwrap();
+        let mut running = command.current_dir(&directory.0).spawn().unwrap();
         let id = running.id().to_string();
         let waits = |line: &str| line.contains("->") && line.split(' ').any(|word| word == id);
         let until = Instant::now() + PATIENCE;
@@ -247,56 +248,56 @@ fn commands_that_change_certificates_wait_for_each_other() {
 /// After the last step all others would refuse it.
 #[test]
 fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
-    let folder = Folder::new("certs-keyless");
-    folder.ended(0, &["certs", "new", "--nodes", "2"]);
-    folder.ended(0, &["certs", "new", "--replace", "ca"]);
-    let (here, away) = (folder.0.join("new/node-2.key"), folder.0.join("away"));
+    let directory = TestDir::new("certs-keyless");
+    directory.ended(0, &["certs", "new", "--nodes", "2"]);
+    directory.ended(0, &["certs", "new", "--replace", "ca"]);
+    let (here, away) = (directory.0.join("new/node-2.key"), directory.0.join("away"));
     fs::rename(&here, &away).unwrap();
     let renew = ["certs", "new", "--renew"];
-    let output = folder.run(&renew);
+    let output = directory.run(&renew);
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{said}");
     assert!(said.contains("node-2.pem is not renewed"), "{said}");
     let last = ["certs", "new", "--drop-old-ca"];
-    let said = folder.ended(2, &last);
+    let said = directory.ended(2, &last);
     assert!(
         said.contains("node-2.pem") && said.contains("copy its key here"),
         "{said}"
     );
 
-    // What it holds is not known: it is damaged, or a link to a disk that is not mounted.
-    let certificate = folder.0.join("new/node-2.pem");
+    // Its content is unknown: it is damaged, or a symlink to a disk that is not mounted.
+    let certificate = directory.0.join("new/node-2.pem");
     let whole = fs::read_to_string(&certificate).unwrap();
     let mut lines = whole.lines().collect::<Vec<_>>();
     lines.remove(3);
     fs::write(&certificate, lines.join("\n")).unwrap();
-    let said = folder.ended(2, &last);
+    let said = directory.ended(2, &last);
     assert!(
         said.contains("node-2.pem") && said.contains("damaged"),
         "{said}"
     );
     fs::remove_file(&certificate).unwrap();
     symlink("unmounted/node-2.pem", &certificate).unwrap();
-    let said = folder.ended(2, &last);
+    let said = directory.ended(2, &last);
     assert!(said.contains("node-2.pem"), "{said}");
     fs::remove_file(&certificate).unwrap();
     fs::write(&certificate, whole).unwrap();
 
     fs::rename(&away, &here).unwrap();
-    folder.ended(0, &renew);
+    directory.ended(0, &renew);
     // With a certificate of the new authority it may be anywhere.
     fs::rename(&here, &away).unwrap();
-    folder.ended(0, &last);
+    directory.ended(0, &last);
 }
 
 #[test]
 fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
-    let folder = Folder::new("certs-stray");
-    folder.ended(0, &["certs", "new", "--nodes", "1"]);
-    let file = |name: &str| folder.0.join("new").join(name);
+    let directory = TestDir::new("certs-stray");
+    directory.ended(0, &["certs", "new", "--nodes", "1"]);
+    let file = |name: &str| directory.0.join("new").join(name);
     let renewed = |status| {
         let before = fs::read(file("node-1.pem")).unwrap();
-        let said = folder.ended(status, &["certs", "new", "--renew"]);
+        let said = directory.ended(status, &["certs", "new", "--renew"]);
         assert_ne!(fs::read(file("node-1.pem")).unwrap(), before);
         said
     };
@@ -320,7 +321,7 @@ fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
     let [saved, used] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
     assert_eq!(saved, used);
     assert_eq!(fs::read_to_string(file("web.pem")).unwrap(), WEB);
-    folder.ended(0, &["certs", "new", "--drop-old-ca"]);
+    directory.ended(0, &["certs", "new", "--drop-old-ca"]);
 
     fs::write(file("client.pem"), "").unwrap();
     let said = renewed(2);
@@ -329,22 +330,22 @@ fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
 
 #[test]
 fn a_revoked_certificate_fails_the_check_and_the_start() {
-    let folder = Folder::new("own-revoked");
-    folder.ended(0, &["found", "old", "--at", &listed(&places(1))]);
-    let files = ["pem", "key"].map(|kind| folder.0.join(format!("old/node-1.{kind}")));
+    let directory = TestDir::new("own-revoked");
+    directory.ended(0, &["found", "old", "--at", &listed(&places(1))]);
+    let files = ["pem", "key"].map(|kind| directory.0.join(format!("old/node-1.{kind}")));
     let leaked = files.each_ref().map(|file| fs::read(file).unwrap());
-    folder.ended(0, &["certs", "old", "--replace", "node-1"]);
-    let file = folder.0.join("old/node-1.toml");
+    directory.ended(0, &["certs", "old", "--replace", "node-1"]);
+    let file = directory.0.join("old/node-1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("[identity]\n", "[identity]\nrevoked = \"revoked.pem\"\n");
     fs::write(&file, text).unwrap();
     let check = ["node", "--config", "old/node-1.toml", "--check"];
-    folder.ended(0, &check);
+    directory.ended(0, &check);
     for (file, content) in files.iter().zip(leaked) {
         fs::write(file, content).unwrap();
     }
     for command in [&check[..], &check[..3]] {
-        let said = folder.ended(2, command);
+        let said = directory.ended(2, command);
         assert!(said.contains("has been revoked"), "{said}");
     }
 }

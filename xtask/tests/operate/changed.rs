@@ -1,6 +1,6 @@
-//! What a node's file may no longer change once the node has run: its algorithm, its groups and its shards.
+//! Settings that must not change once a node has run: its algorithm, groups and shards.
 
-use super::cluster::{Cluster, Folder, places, until_all};
+use super::cluster::{Cluster, TestDir, places, until_all};
 use std::{fs, path::Path};
 
 const NODE: [&str; 3] = ["node", "--config", "old/node-1.toml"];
@@ -18,34 +18,34 @@ fn change(dir: &Path, nodes: u16, from: &str, to: &str) {
 /// The keys would be looked for in groups that do not have them, and the old number would be refused.
 #[test]
 fn a_raised_number_of_groups_is_refused_and_the_old_one_finds_the_keys() {
-    let folder = Folder::new("raised");
-    let mut cluster = Cluster::found_groups(&folder, 2);
+    let directory = TestDir::new("raised");
+    let mut cluster = Cluster::found_groups(&directory, 2);
     let config = ["--config", "old/node-1.toml"];
     let keys = ["greeting", "farewell", "question"];
     for key in keys {
-        folder.ended(0, &[&["kv", key, "hello"], &config[..]].concat());
+        directory.ended(0, &[&["kv", key, "hello"], &config[..]].concat());
     }
     cluster.kill();
     change(&cluster.dir, 3, "groups = 2", "groups = 3");
-    let said = folder.ended(2, &NODE);
+    let said = directory.ended(2, &NODE);
     assert!(said.contains("founded with groups = 2"), "{said}");
     change(&cluster.dir, 3, "groups = 3", "groups = 2");
     for node in 1..=3 {
         cluster.start_node(node, Path::new(crate::program()));
     }
     for key in keys {
-        let found = folder.ended(0, &[&["kv", key], &config[..]].concat());
+        let found = directory.ended(0, &[&["kv", key], &config[..]].concat());
         assert_eq!(found, "hello\n", "{key}");
     }
 }
 
 /// Runs a node of its own, and then tries each change with `--check` and with a start.
 async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)]) {
-    let folder = Folder::new(&format!("changed-{algorithm}"));
+    let directory = TestDir::new(&format!("changed-{algorithm}"));
     let places = places(1);
     let at = places[0].to_string();
-    folder.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-    let dir = folder.0.join("old");
+    directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
+    let dir = directory.0.join("old");
     change(&dir, 1, "algorithm", &format!("{line}\nalgorithm"));
     let mut cluster = Cluster::start(dir, places);
     until_all(&cluster, "leads", |seen| {
@@ -60,17 +60,17 @@ async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)
     .await;
     cluster.stop_node(1);
     let check = [&NODE[..], &["--check"]].concat();
-    folder.ended(0, &check);
+    directory.ended(0, &check);
     for (from, to, why) in changes {
         change(&cluster.dir, 1, from, to);
         for command in [&check[..], &NODE] {
-            let said = folder.ended(2, command);
+            let said = directory.ended(2, command);
             assert_eq!(said.lines().count(), 1, "{said}");
             assert!(said.contains(why), "{to}: {said}");
         }
         change(&cluster.dir, 1, to, from);
     }
-    folder.ended(0, &check);
+    directory.ended(0, &check);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Checksums of real node processes, on an operator's command and at intervals.
 
-use super::cluster::{Cluster, Folder, Load, PATIENCE, inspect};
+use super::cluster::{Cluster, Load, PATIENCE, TestDir, inspect};
 use std::time::Duration;
 use tokio::{
     task::block_in_place,
@@ -9,12 +9,12 @@ use tokio::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_agree_under_load_on_request_and_at_intervals() {
-    let folder = Folder::new("checksum");
-    let cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("checksum");
+    let cluster = Cluster::found(&directory, "raft");
     let load = Load::start(cluster.client("client"));
     load.more(20).await;
     let command = ["checksum", "--config", "old/node-1.toml"];
-    let output = block_in_place(|| folder.ended(0, &command));
+    let output = block_in_place(|| directory.ended(0, &command));
     assert!(output.contains("all replicas agree at index"), "{output}");
     load.end().await;
 

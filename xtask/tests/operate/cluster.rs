@@ -1,4 +1,4 @@
-//! Test helper: a cluster of processes in a temporary folder, and its clients.
+//! Test helper: a cluster of processes in a temporary directory, and its clients.
 
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, kv, service::Answer};
@@ -23,35 +23,35 @@ use tokio::task::JoinHandle;
 /// Time limit after which a cluster counts as broken; a working one needs much less.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A temporary folder for one test. It is removed when the test ends.
-pub(crate) struct Folder(pub(crate) PathBuf);
+/// A temporary directory for one test. It is removed when the test ends.
+pub(crate) struct TestDir(pub(crate) PathBuf);
 
-impl Folder {
+impl TestDir {
     pub(crate) fn new(name: &str) -> Self {
         let name = format!("operate-{name}-{}", std::process::id());
-        let folder = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&folder.0);
-        fs::create_dir_all(&folder.0).unwrap();
-        folder
+        let directory = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
+        let _ = fs::remove_dir_all(&directory.0);
+        fs::create_dir_all(&directory.0).unwrap();
+        directory
     }
 
     /// The same under a path that a shell reads as one word, wherever the repository is.
     pub(crate) fn plain(name: &str) -> Self {
         let name = format!("xtask-operate-{name}-{}", std::process::id());
-        let folder = Self(std::env::temp_dir().join(name));
-        let _ = fs::remove_dir_all(&folder.0);
-        fs::create_dir_all(&folder.0).unwrap();
-        folder
+        let directory = Self(std::env::temp_dir().join(name));
+        let _ = fs::remove_dir_all(&directory.0);
+        fs::create_dir_all(&directory.0).unwrap();
+        directory
     }
 
-    /// Runs a command in the folder.
+    /// Runs a command in the directory.
     pub(crate) fn run(&self, words: &[&str]) -> Output {
         let mut command = Command::new(crate::program());
         let command = command.args(words).current_dir(&self.0);
         command.env_remove("RUST_LOG").output().unwrap()
     }
 
-    /// How many files and folders in it have names that begin so.
+    /// How many files and directories in it have names that begin so.
     pub(crate) fn named(&self, beginning: &str) -> usize {
         let entries = fs::read_dir(&self.0).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -67,7 +67,8 @@ impl Folder {
         command.env_remove("RUST_LOG").status().unwrap().code()
     }
 
-    /// Output of a command that has ended with `status`: standard output for zero, else standard error.
+    /// The output of a command that must exit with `status`: standard output for zero, otherwise
+    /// standard error.
     pub(crate) fn ended(&self, status: i32, words: &[&str]) -> String {
         let until = Instant::now() + PATIENCE;
         let (output, errors) = loop {
@@ -87,7 +88,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -113,7 +114,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// The nodes of a folder from `found`, `restore` or `recover`, none of which runs.
+    /// The nodes of a directory from `found`, `restore` or `recover`, none of which runs.
     pub(crate) const fn stopped(dir: PathBuf, places: Vec<SocketAddr>) -> Self {
         Self {
             dir,
@@ -122,7 +123,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the nodes of such a folder.
+    /// Starts the nodes of such a directory.
     pub(crate) fn start(dir: PathBuf, places: Vec<SocketAddr>) -> Self {
         let mut cluster = Self::stopped(dir, places);
         for node in 1..=cluster.places.len() as u16 {
@@ -132,24 +133,24 @@ impl Cluster {
     }
 
     /// Founds a cluster of three and starts it.
-    pub(crate) fn found(folder: &Folder, algorithm: &str) -> Self {
+    pub(crate) fn found(directory: &TestDir, algorithm: &str) -> Self {
         let places = places(3);
         let at = listed(&places);
-        folder.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-        Self::start(folder.0.join("old"), places)
+        directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
+        Self::start(directory.0.join("old"), places)
     }
 
     /// The same with several groups on each node.
-    pub(crate) fn found_groups(folder: &Folder, groups: u32) -> Self {
-        Self::found_with(folder, "raft", &format!("groups = {groups}"))
+    pub(crate) fn found_groups(directory: &TestDir, groups: u32) -> Self {
+        Self::found_with(directory, "raft", &format!("groups = {groups}"))
     }
 
     /// Three nodes whose files begin with `line`.
-    pub(crate) fn found_with(folder: &Folder, algorithm: &str, line: &str) -> Self {
+    pub(crate) fn found_with(directory: &TestDir, algorithm: &str, line: &str) -> Self {
         let places = places(3);
         let at = listed(&places);
-        folder.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-        let dir = folder.0.join("old");
+        directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
+        let dir = directory.0.join("old");
         for node in 1..=3 {
             let file = dir.join(format!("node-{node}.toml"));
             let text = fs::read_to_string(&file).unwrap();
@@ -159,10 +160,10 @@ impl Cluster {
     }
 
     /// Adds a node, starts it, and lets it vote. Returns its address.
-    pub(crate) fn add_node(&mut self, folder: &Folder, node: u16) -> String {
+    pub(crate) fn add_node(&mut self, directory: &TestDir, node: u16) -> String {
         let members = |words: &[&str]| {
             let command = ["members", "--config", "old/node-1.toml"];
-            folder.ended(0, &[&command, words].concat())
+            directory.ended(0, &[&command, words].concat())
         };
         let (at, name) = (places(1)[0].to_string(), node.to_string());
         let said = members(&["--add", &at]);
@@ -176,7 +177,7 @@ impl Cluster {
         self.dir.join(format!("node-{node}.toml"))
     }
 
-    /// What the node has written to standard error.
+    /// The file with the node's standard error.
     pub(crate) fn log(&self, node: u16) -> PathBuf {
         self.dir.join(format!("node-{node}.log"))
     }
@@ -416,7 +417,7 @@ impl Load {
         }
     }
 
-    /// Ends the load while its cluster does not answer. Returns how many keys were acknowledged.
+    /// Stops the load while its cluster is unresponsive. Returns how many keys were acknowledged.
     pub(crate) fn abandon(self) -> u64 {
         self.task.abort();
         self.written.load(SeqCst)

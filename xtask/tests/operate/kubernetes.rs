@@ -1,6 +1,6 @@
 //! The scripts of the Kubernetes manifest, without Kubernetes.
 
-use super::cluster::{Cluster, Folder, listed, places};
+use super::cluster::{Cluster, TestDir, listed, places};
 use std::{
     fs,
     io::{BufRead as _, BufReader},
@@ -9,16 +9,17 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-/// The scripts of the pods in the Kubernetes manifest, with folders of a test in place of the volumes.
+/// The scripts of the pods in the Kubernetes manifest, with directories of a test in place of the
+/// volumes.
 struct Pod {
-    folder: Folder,
+    directory: TestDir,
     prepares: String,
     runs: String,
 }
 
 impl Pod {
     fn new(name: &str) -> Self {
-        let folder = Folder::plain(name);
+        let directory = TestDir::plain(name);
         let manifest =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/kubernetes.yaml");
         let manifest = fs::read_to_string(manifest).unwrap();
@@ -27,16 +28,16 @@ impl Pod {
                 .lines()
                 .map_while(|line| line.strip_prefix("              "));
             let script = lines.collect::<Vec<_>>().join("\n");
-            let volume = |name: &str| folder.0.join(name).display().to_string();
+            let volume = |name: &str| directory.0.join(name).display().to_string();
             script
                 .replace("/var/lib/consensus", &volume("data"))
                 .replace("/etc/consensus", &volume("secret"))
         });
         let (prepares, runs) = (scripts.next().unwrap(), scripts.next().unwrap());
         assert!(scripts.next().is_none());
-        fs::create_dir(folder.0.join("data")).unwrap();
+        fs::create_dir(directory.0.join("data")).unwrap();
         Self {
-            folder,
+            directory,
             prepares,
             runs,
         }
@@ -54,7 +55,7 @@ impl Pod {
         Self::shell(script, program).output().unwrap()
     }
 
-    /// What the container would run.
+    /// The command that the container would run.
     fn command(&self) -> String {
         let output = self.run(&self.runs, "echo");
         String::from_utf8(output.stdout).unwrap()
@@ -65,13 +66,13 @@ impl Pod {
 #[test]
 fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let pod = Pod::new("pod");
-    let file = |name: &str| pod.folder.0.join(name);
+    let file = |name: &str| pod.directory.0.join(name);
     let xtask = file("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let xtask = xtask.to_str().unwrap();
     let at = places(1)[0].to_string();
     let found = ["found", "secret", "--disks-later", "--at", &at];
-    pod.folder.ended(0, &found);
+    pod.directory.ended(0, &found);
     let prepare = || {
         let prepared = pod.run(&pod.prepares, xtask);
         assert!(prepared.status.success(), "{prepared:?}");
@@ -96,7 +97,7 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{said}");
         assert!(
-            said.contains("only other nodes can take node 1 in"),
+            said.contains("only other nodes can readmit node 1"),
             "{said}"
         );
         prepare();
@@ -128,10 +129,10 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
 #[test]
 fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     let pod = Pod::new("restored-pod");
-    let file = |name: &str| pod.folder.0.join(name);
+    let file = |name: &str| pod.directory.0.join(name);
     let at = places(1)[0].to_string();
     // The same files as those of a restored cluster.
-    pod.folder.ended(0, &["found", "secret", "--at", &at]);
+    pod.directory.ended(0, &["found", "secret", "--at", &at]);
     let xtask = file("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let mut shell = Pod::shell(&pod.prepares, xtask.to_str().unwrap());
@@ -139,13 +140,13 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     let mut errors = BufReader::new(preparing.stderr.take().unwrap());
     let mut said = String::new();
     errors.read_line(&mut said).unwrap();
-    // Before the assertions, so that a script that waits ends in any case.
+    // Do this before the assertions, so that a waiting script always exits.
     fs::rename(file("secret/data-1"), file("data/data-1")).unwrap();
     let status = preparing.wait().unwrap();
     assert!(said.contains("waiting for the folder data-1"), "{said}");
     assert!(status.success(), "{status}");
     let check = ["node", "--check", "--config", "data/node.toml"];
-    pod.folder.ended(0, &check);
+    pod.directory.ended(0, &check);
 }
 
 /// Publishes the files of `source` as version `version` of a mounted Secret, as the kubelet does.
@@ -170,10 +171,10 @@ fn publish(source: &Path, mount: &Path, version: u32) {
 #[test]
 fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_secret() {
     let (pod, places) = (Pod::new("secret-pod"), places(1));
-    let file = |name: &str| pod.folder.0.join(name);
+    let file = |name: &str| pod.directory.0.join(name);
     symlink(crate::program(), file("xtask")).unwrap();
     let found = ["found", "kube", "--disks-later", "--at", &listed(&places)];
-    pod.folder.ended(0, &found);
+    pod.directory.ended(0, &found);
     let update_secret = |version| publish(&file("kube"), &file("secret"), version);
     let prepare = || {
         let prepared = pod.run(&pod.prepares, file("xtask").to_str().unwrap());
@@ -193,14 +194,14 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
 
     symlink("node.toml", file("data/node-1.toml")).unwrap();
     let cluster = Cluster::start(file("data"), places);
-    pod.folder
+    pod.directory
         .ended(0, &["kv", "key", "1", "--config", "kube/node-1.toml"]);
     let key = fs::read(file("kube/node-1.key")).unwrap();
     fs::copy(file("kube/client.key"), file("kube/node-1.key")).unwrap();
     update_secret(3);
     cluster.until_logged(1, "the old identity stays in use");
     fs::write(file("kube/node-1.key"), key).unwrap();
-    pod.folder
+    pod.directory
         .ended(0, &["certs", "kube", "--renew", "--days", "200"]);
     update_secret(4);
     cluster.until_logged(1, "the certificate is valid for 199 days");

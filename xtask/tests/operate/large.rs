@@ -1,7 +1,7 @@
 //! Backup of a large state, and its effect on the clients' latency. `STATE_MIB=1024` sets the size; the
 //! figures are printed.
 
-use super::cluster::{Cluster, Folder, PATIENCE};
+use super::cluster::{Cluster, PATIENCE, TestDir};
 use consensus_core::kv;
 use net_quic::Client;
 use std::{
@@ -75,8 +75,8 @@ fn shown(what: &str, taken: &[Duration]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_state_is_backed_up_and_no_request_fails() {
     let mebibytes: u64 = env::var("STATE_MIB").map_or(16, |text| text.parse().unwrap());
-    let folder = Folder::new("large");
-    let cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("large");
+    let cluster = Cluster::found(&directory, "raft");
     let client = cluster.client("client");
     fill(&client, mebibytes * 16).await;
 
@@ -85,7 +85,7 @@ async fn a_large_state_is_backed_up_and_no_request_fails() {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
         tokio::spawn(async move { latencies(&client, stop).await })
     };
-    // What is shown is meant for large states.
+    // The progress output is meant for large states.
     let shown_for = Duration::from_secs((mebibytes / 16).clamp(1, 20));
     tokio::time::sleep(shown_for).await;
     stop.store(true, SeqCst);
@@ -98,11 +98,11 @@ async fn a_large_state_is_backed_up_and_no_request_fails() {
     };
     let began = Instant::now();
     let words = ["backup", "large.backup", "--config", "old/node-1.toml"];
-    tokio::task::block_in_place(|| folder.ended(0, &words));
+    tokio::task::block_in_place(|| directory.ended(0, &words));
     let taken = began.elapsed();
     stop.store(true, SeqCst);
     shown("during", &during.await.unwrap());
-    let size = folder.0.join("large.backup").metadata().unwrap().len();
+    let size = directory.0.join("large.backup").metadata().unwrap().len();
     println!("backup: {size} bytes in {taken:?}");
     assert!(size >= mebibytes << 20);
 }

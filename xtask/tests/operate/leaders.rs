@@ -1,6 +1,6 @@
 //! Preferred leaders of real nodes.
 
-use super::cluster::{Cluster, Folder, Load, PATIENCE, inspect};
+use super::cluster::{Cluster, Load, PATIENCE, TestDir, inspect};
 use net_quic::Client;
 use std::{
     path::Path,
@@ -10,7 +10,7 @@ use std::{
 /// Longer than a preferred node has to keep up before it is made the leader.
 const STEADY: Duration = Duration::from_secs(13);
 
-/// Notes each change of leader that `node` learns of, until `ends` holds.
+/// Records each leader change that `node` learns of, until `ends` holds.
 async fn leaders(
     operator: &Client,
     node: u16,
@@ -41,12 +41,12 @@ fn stays(leader: u64) -> impl FnMut(&[u64], Duration) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_preferred_node_is_made_the_leader_once_and_stays_it() {
-    let folder = Folder::new("leaders");
-    let mut cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("leaders");
+    let mut cluster = Cluster::found(&directory, "raft");
     let load = Load::start(cluster.client("client"));
     load.more(50).await;
     let lead = ["members", "--config", "old/node-1.toml", "--lead", "3"];
-    tokio::task::block_in_place(|| folder.ended(0, &lead));
+    tokio::task::block_in_place(|| directory.ended(0, &lead));
     cluster.configure(&[
         ("preferred_leaders", "[2, 1]"),
         // A busy machine is to cause no elections of its own.
@@ -71,15 +71,15 @@ async fn the_preferred_node_is_made_the_leader_once_and_stays_it() {
     load.end().await;
 }
 
-/// Its groups would otherwise prefer the founders for ever.
+/// Otherwise its groups would always prefer the initial members.
 #[test]
 fn a_node_that_was_added_gets_its_share_of_the_groups() {
-    let folder = Folder::new("leaders-added");
-    let mut cluster = Cluster::found_groups(&folder, 4);
-    cluster.add_node(&folder, 4);
+    let directory = TestDir::new("leaders-added");
+    let mut cluster = Cluster::found_groups(&directory, 4);
+    cluster.add_node(&directory, 4);
     let until = Instant::now() + 2 * PATIENCE;
     loop {
-        let table = folder.ended(0, &["inspect", "--config", "old/node-1.toml"]);
+        let table = directory.ended(0, &["inspect", "--config", "old/node-1.toml"]);
         let mut rows = table.lines().map(str::trim);
         let row = rows.find(|row| row.starts_with("4 ")).unwrap();
         if row.contains("leads ") && !row.contains("leads 0") {

@@ -1,6 +1,6 @@
 //! Data directories that are lost while their nodes run, or between two starts.
 
-use super::cluster::{Cluster, Folder, PATIENCE, listed, places, until_all};
+use super::cluster::{Cluster, PATIENCE, TestDir, listed, places, until_all};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence, kv,
@@ -11,7 +11,7 @@ use std::fs;
 use tokio::task::block_in_place;
 
 /// Three nodes from `found --disks-later`, whose files begin with `line`. None has a disk yet.
-fn without_disks(folder: &Folder, algorithm: &str, line: &str) -> Cluster {
+fn without_disks(directory: &TestDir, algorithm: &str, line: &str) -> Cluster {
     let places = places(3);
     let at = listed(&places);
     let found = [
@@ -23,8 +23,8 @@ fn without_disks(folder: &Folder, algorithm: &str, line: &str) -> Cluster {
         "--algorithm",
         algorithm,
     ];
-    folder.ended(0, &found);
-    let cluster = Cluster::stopped(folder.0.join("old"), places);
+    directory.ended(0, &found);
+    let cluster = Cluster::stopped(directory.0.join("old"), places);
     for node in 1..=3 {
         let file = cluster.config(node);
         let text = fs::read_to_string(&file).unwrap();
@@ -33,13 +33,13 @@ fn without_disks(folder: &Folder, algorithm: &str, line: &str) -> Cluster {
     cluster
 }
 
-/// What a pod of the Kubernetes manifest does with an empty volume.
-fn start_on_blank_volume(folder: &Folder, cluster: &mut Cluster, node: u16) {
+/// Starts a node as a pod of the Kubernetes manifest does on an empty volume.
+fn start_on_blank_volume(directory: &TestDir, cluster: &mut Cluster, node: u16) {
     let file = cluster.config(node);
     let _ = fs::remove_dir_all(cluster.dir.join(format!("data-{node}")));
     fs::copy(file.with_extension("secret"), &file).unwrap();
     let format = ["node", "--format", "--config", file.to_str().unwrap()];
-    block_in_place(|| folder.ended(0, &format));
+    block_in_place(|| directory.ended(0, &format));
     start(cluster, node);
 }
 
@@ -62,15 +62,15 @@ async fn both_wait_for_node_3(cluster: &Cluster, group: GroupId) {
 }
 
 async fn two_blank_disks_form_no_cluster(algorithm: &str, line: &str) {
-    let folder = Folder::new(&format!("blank-{algorithm}-{}", line.len()));
+    let directory = TestDir::new(&format!("blank-{algorithm}-{}", line.len()));
     let group = GroupId(line.starts_with("groups").into());
     let kv = |words: &[&str]| {
         let command = [&["kv", "--config", "old/node-3.toml"], words].concat();
-        block_in_place(|| folder.ended(0, &command))
+        block_in_place(|| directory.ended(0, &command))
     };
-    let mut cluster = without_disks(&folder, algorithm, line);
+    let mut cluster = without_disks(&directory, algorithm, line);
     for node in 1..=3 {
-        start_on_blank_volume(&folder, &mut cluster, node);
+        start_on_blank_volume(&directory, &mut cluster, node);
     }
     kv(&["key", "value"]);
     let has_bootstrapped = |status: &Value| status["bootstrap_awaits"] == json!([]);
@@ -85,7 +85,7 @@ async fn two_blank_disks_form_no_cluster(algorithm: &str, line: &str) {
 
     cluster.kill();
     for node in [1, 2] {
-        start_on_blank_volume(&folder, &mut cluster, node);
+        start_on_blank_volume(&directory, &mut cluster, node);
     }
     both_wait_for_node_3(&cluster, group).await;
     // The survivor comes back, and the blank nodes restart with the disks that they have learned.
@@ -134,10 +134,10 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
     ];
     let mut nodes = Vec::new();
     for (algorithm, line) in kinds {
-        let (folder, places) = (Folder::new(&format!("deleted-{algorithm}")), places(1));
+        let (directory, places) = (TestDir::new(&format!("deleted-{algorithm}")), places(1));
         let at = listed(&places);
-        folder.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-        let mut cluster = Cluster::stopped(folder.0.join("old"), places);
+        directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
+        let mut cluster = Cluster::stopped(directory.0.join("old"), places);
         let text = fs::read_to_string(cluster.config(1)).unwrap();
         fs::write(cluster.config(1), format!("{line}\n{text}")).unwrap();
         start(&mut cluster, 1);
@@ -151,9 +151,9 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
         while cluster.dir.join("data-1").exists() {
             let _ = fs::remove_dir_all(cluster.dir.join("data-1"));
         }
-        nodes.push((cluster, folder));
+        nodes.push((cluster, directory));
     }
-    for (cluster, _folder) in &mut nodes {
+    for (cluster, _directory) in &mut nodes {
         cluster.until_logged(1, "data-1 was deleted, moved or replaced");
         assert!(!cluster.until_exited(1).success());
     }

@@ -1,17 +1,17 @@
-//! Members that join and leave, and what the commands then show of the cluster.
+//! Adding and removing members, and the commands' output afterwards.
 
-use super::cluster::{Cluster, Folder, PATIENCE, places};
+use super::cluster::{Cluster, PATIENCE, TestDir, places};
 use consensus_core::sharded::store::shard_of;
 use std::{fs, path::Path, time::Instant};
 
 const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
 
-/// The file names the three founders only. An operator uses it for years.
+/// The file lists only the three initial members, and an operator keeps using it for years.
 #[test]
 fn a_founders_file_shows_the_members_of_today() {
-    let folder = Folder::new("members");
-    let mut cluster = Cluster::found(&folder, "raft");
-    let run = |words: &[&str]| folder.ended(0, &[words, &CONFIG].concat());
+    let directory = TestDir::new("members");
+    let mut cluster = Cluster::found(&directory, "raft");
+    let run = |words: &[&str]| directory.ended(0, &[words, &CONFIG].concat());
     let at = places(1)[0].to_string();
     run(&["members", "--add", &at]);
     cluster.start_node(4, Path::new(crate::program()));
@@ -41,16 +41,20 @@ fn a_founders_file_shows_the_members_of_today() {
 /// One that is new, and one whose disk is lost.
 #[test]
 fn every_group_takes_in_a_node() {
-    let folder = Folder::new("members-groups");
-    let run = |status, words: &[&str]| folder.ended(status, words);
-    let mut cluster = Cluster::found_groups(&folder, 3);
+    let directory = TestDir::new("members-groups");
+    let run = |status, words: &[&str]| directory.ended(status, words);
+    let mut cluster = Cluster::found_groups(&directory, 3);
     let members = |words: &[&str]| run(0, &[&["members"], words, &CONFIG].concat());
     let leads_everywhere = || {
         for group in ["1", "2", "3"] {
             let lead = ["members", "--lead", "4", "--group", group];
             // A node that has just started may not be connected yet.
             let until = Instant::now() + PATIENCE;
-            while !folder.run(&[&lead[..], &CONFIG].concat()).status.success() {
+            while !directory
+                .run(&[&lead[..], &CONFIG].concat())
+                .status
+                .success()
+            {
                 assert!(Instant::now() < until, "node 4 never led group {group}");
             }
         }
@@ -96,7 +100,7 @@ fn every_group_takes_in_a_node() {
     assert!(said.contains("gone in every group: stop it"), "{said}");
     let table = run(0, &[&["inspect"], &CONFIG[..]].concat());
     assert!(table.contains("no member"), "{table}");
-    // Nobody can vote who was never added.
+    // A node that was never added cannot be promoted.
     let said = run(2, &[&["members", "--promote", "9"], &CONFIG[..]].concat());
     assert!(said.contains("group 1"), "{said}");
     // An operator who has mistyped the number would stop a member.
@@ -106,9 +110,9 @@ fn every_group_takes_in_a_node() {
 
 #[test]
 fn an_operator_sees_that_a_cluster_serves() {
-    let folder = Folder::new("kv");
-    let cluster = Cluster::found(&folder, "multipaxos");
-    let run = |status, words: &[&str]| folder.ended(status, &[&["kv"], words, &CONFIG].concat());
+    let directory = TestDir::new("kv");
+    let cluster = Cluster::found(&directory, "multipaxos");
+    let run = |status, words: &[&str]| directory.ended(status, &[&["kv"], words, &CONFIG].concat());
     assert!(run(0, &["greeting", "hello"]).starts_with("written as entry "));
     assert_eq!(run(0, &["greeting"]), "hello\n");
     assert_eq!(run(1, &["other"]), "problem: `other` has no value\n");
@@ -119,22 +123,22 @@ fn an_operator_sees_that_a_cluster_serves() {
 /// An operator checks a file before SIGHUP.
 #[test]
 fn the_file_of_a_running_node_can_be_checked() {
-    let folder = Folder::new("check");
-    let cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("check");
+    let cluster = Cluster::found(&directory, "raft");
     let kv = ["kv", "greeting", "hello"];
-    folder.ended(0, &[&kv[..], &CONFIG].concat());
+    directory.ended(0, &[&kv[..], &CONFIG].concat());
     let check = ["node", "--check"];
-    folder.ended(0, &[&check[..], &CONFIG].concat());
+    directory.ended(0, &[&check[..], &CONFIG].concat());
     drop(cluster);
 }
 
 /// The entry at which an application panics is that of one group.
 #[test]
 fn an_entry_is_shown_of_the_group_that_is_named() {
-    let folder = Folder::new("entry-group");
+    let directory = TestDir::new("entry-group");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &places[0].to_string()]);
-    let dir = folder.0.join("old");
+    directory.ended(0, &["found", "old", "--at", &places[0].to_string()]);
+    let dir = directory.0.join("old");
     let file = dir.join("node-1.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("groups = 2\n{text}")).unwrap();
@@ -146,7 +150,7 @@ fn an_entry_is_shown_of_the_group_that_is_named() {
             .unwrap();
         // Longer than two lines of the output, which has 16 bytes in each.
         let value = group.to_string().repeat(32);
-        let said = folder.ended(0, &[&["kv", &key, &value], &CONFIG[..]].concat());
+        let said = directory.ended(0, &[&["kv", &key, &value], &CONFIG[..]].concat());
         let entry = said.trim().strip_prefix("written as entry ").unwrap();
         (group.to_string(), entry.to_owned(), value)
     });
@@ -157,7 +161,7 @@ fn an_entry_is_shown_of_the_group_that_is_named() {
         .unwrap();
     cluster.stop_node(1);
     let wal =
-        |status, words: &[&str]| folder.ended(status, &[&["wal", "old/data-1"], words].concat());
+        |status, words: &[&str]| directory.ended(status, &[&["wal", "old/data-1"], words].concat());
     for (group, entry, value) in &written {
         let said = wal(0, &["--entry", entry, "--group", group]);
         assert!(said.contains(&value[..16]), "{said}");

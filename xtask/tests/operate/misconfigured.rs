@@ -1,6 +1,6 @@
 //! Nodes whose files differ in a setting that must be equal everywhere.
 
-use super::cluster::{Cluster, Folder, inspect, listed, places, until_all};
+use super::cluster::{Cluster, TestDir, inspect, listed, places, until_all};
 use std::{fs, path::Path};
 use tokio::task::block_in_place;
 
@@ -12,14 +12,14 @@ fn replace_in(file: &Path, from: &str, to: &str) {
 
 /// Node 1 has the line `odd` where nodes 2 and 3 have `usual`.
 async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd): (&str, &str)) {
-    let folder = Folder::new(&format!(
+    let directory = TestDir::new(&format!(
         "differ-{algorithm}-{setting}-{}",
         odd.replace(['"', ' '], "")
     ));
     let places = places(3);
     let at = listed(&places);
-    folder.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-    let mut cluster = Cluster::stopped(folder.0.join("old"), places);
+    directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
+    let mut cluster = Cluster::stopped(directory.0.join("old"), places);
     for node in 1..=3 {
         if setting != "algorithm" {
             replace_in(
@@ -43,7 +43,7 @@ async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd
             cluster.until_logged(node, &format!("the setting `{setting}` is"));
         }
         let kv = |status, file, words: &[&str]| {
-            folder.ended(status, &[&["kv", "--config", file], words].concat())
+            directory.ended(status, &[&["kv", "--config", file], words].concat())
         };
         for key in ["a", "b", "c"] {
             kv(0, "old/node-2.toml", &[key, "value"]);
@@ -53,7 +53,7 @@ async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd
                 _ => assert_eq!(kv(0, "old/node-1.toml", &[key]), "value\n"),
             }
         }
-        let table = folder.run(&["inspect", "--config", "old/node-2.toml"]);
+        let table = directory.run(&["inspect", "--config", "old/node-2.toml"]);
         let table = String::from_utf8(table.stdout).unwrap();
         assert!(table.contains(&format!("`{setting}`")), "{table}");
     });
@@ -99,8 +99,8 @@ async fn a_node_with_other_settings_is_not_readmitted() {
             "`groups` is 3 in this file and 2",
         ),
     ] {
-        let folder = Folder::new(&format!("differ-rejoin-{algorithm}"));
-        let mut cluster = Cluster::found_with(&folder, algorithm, usual);
+        let directory = TestDir::new(&format!("differ-rejoin-{algorithm}"));
+        let mut cluster = Cluster::found_with(&directory, algorithm, usual);
         until_all(&cluster, "is connected", |status| {
             status["connected"].as_array().unwrap().len() == 2
         })
@@ -108,7 +108,7 @@ async fn a_node_with_other_settings_is_not_readmitted() {
         cluster.kill_node(1);
         replace_in(&cluster.config(1), usual, odd);
         let rejoin = ["node", "--config", "old/node-1.toml", "--rejoin", "old"];
-        let error = block_in_place(|| folder.ended(2, &rejoin));
+        let error = block_in_place(|| directory.ended(2, &rejoin));
         assert!(error.contains(named), "{error}");
         // Nothing was changed: the node starts on its disk again.
         replace_in(&cluster.config(1), odd, usual);
@@ -122,11 +122,11 @@ async fn a_node_with_other_settings_is_not_readmitted() {
 
 #[test]
 fn the_check_follows_the_references_in_the_node_file() {
-    let (folder, places) = (Folder::new("references"), places(1));
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let mut cluster = Cluster::start(folder.0.join("old"), places);
+    let (directory, places) = (TestDir::new("references"), places(1));
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let mut cluster = Cluster::start(directory.0.join("old"), places);
     // Node 2 is in the log, but not in the file.
-    cluster.add_node(&folder, 2);
+    cluster.add_node(&directory, 2);
     cluster.configure(&[("preferred_leaders", "[1, 9]")]);
     cluster.signal(1, rustix::process::Signal::HUP);
     cluster.until_logged(1, "names node 9, which is not a member");
@@ -135,12 +135,12 @@ fn the_check_follows_the_references_in_the_node_file() {
         cluster.config(1),
         ["node", "--config", "old/node-1.toml", "--check"],
     );
-    let said = folder.ended(2, &check);
+    let said = directory.ended(2, &check);
     assert!(said.contains("node 9, which is not a member"), "{said}");
     replace_in(&file, "[1, 9]", "[1, 2]");
-    folder.ended(0, &check);
+    directory.ended(0, &check);
     let link = "[link]\nseed = 1\ncommands = [\"dealy 2 1ms\"]\n[identity]";
     replace_in(&file, "[identity]", link);
-    let said = folder.ended(2, &check);
+    let said = directory.ended(2, &check);
     assert!(said.contains("cannot read link command"), "{said}");
 }

@@ -1,6 +1,6 @@
 //! Metrics, readiness and liveness of real nodes.
 
-use super::cluster::{Cluster, Folder, Load, PATIENCE, listed, places};
+use super::cluster::{Cluster, Load, PATIENCE, TestDir, listed, places};
 use bench::app::bank;
 use bytes::Bytes;
 use consensus_core::{ClientId, Sequence, Wire as _, bank::Outcome, service::Answer};
@@ -34,7 +34,7 @@ fn wait(address: SocketAddr, question: &str, status: u16) -> String {
             return body;
         }
         assert!(Instant::now() < until, "{question} is never {status}");
-        // Leaves the processor to the node.
+        // Yield the CPU to the node.
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -59,9 +59,9 @@ fn sum(pages: &[String], name: &str) -> f64 {
 
 #[test]
 fn a_node_with_several_groups_shows_each_and_hands_over_each() {
-    let folder = Folder::new("monitored-groups");
+    let directory = TestDir::new("monitored-groups");
     let places = places(3);
-    folder.ended(
+    directory.ended(
         0,
         &[
             "found",
@@ -72,8 +72,8 @@ fn a_node_with_several_groups_shows_each_and_hands_over_each() {
             "raft",
         ],
     );
-    let addresses = monitored(&folder.0.join("old"), "groups = 4\n");
-    let _cluster = Cluster::start(folder.0.join("old"), places);
+    let addresses = monitored(&directory.0.join("old"), "groups = 4\n");
+    let _cluster = Cluster::start(directory.0.join("old"), places);
     let pages = addresses.map(|address| {
         wait(address, "GET /readyz", 200);
         wait(address, "GET /metrics", 200)
@@ -82,30 +82,30 @@ fn a_node_with_several_groups_shows_each_and_hands_over_each() {
         let name = format!("consensus_leader_known{{group=\"{group}\"}} ");
         assert_eq!(sum(&pages, &name), 3.0, "group {group}");
     }
-    // What belongs to the whole node is there once.
+    // Node-wide metrics appear only once.
     for name in ["consensus_starts ", "consensus_disk_syncs_total "] {
         for page in &pages {
             assert_eq!(page.matches(&format!("\n{name}")).count(), 1, "{name}");
         }
     }
     let lead = ["members", "--config", "old/node-1.toml", "--lead", "3"];
-    let said = folder.ended(2, &lead);
+    let said = directory.ended(2, &lead);
     assert!(said.contains("--group"), "{said}");
     let group_2 = [&lead[..], &["--group", "2"]].concat();
-    let said = folder.ended(0, &group_2);
+    let said = directory.ended(0, &group_2);
     assert!(said.contains("node 3 leads"), "{said}");
     let unknown = [&lead[..], &["--group", "9"]].concat();
-    assert!(folder.ended(2, &unknown).contains("groups 1 to 4"));
+    assert!(directory.ended(2, &unknown).contains("groups 1 to 4"));
 }
 
 /// Nothing can be written, and an alert has to say so.
 #[test]
 fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
-    let folder = Folder::new("monitored-shards");
+    let directory = TestDir::new("monitored-shards");
     let places = places(3);
     let found = ["found", "old", "--algorithm", "twophase", "--at"];
-    folder.ended(0, &[&found[..], &[&listed(&places)]].concat());
-    let dir = folder.0.join("old");
+    directory.ended(0, &[&found[..], &[&listed(&places)]].concat());
+    let dir = directory.0.join("old");
     let addresses = monitored(&dir, "shards = 2\n");
     let mut cluster = Cluster::stopped(dir, places);
     let program = Path::new(crate::program());
@@ -126,11 +126,11 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
         ("twophase", "the coordinator: no connection to node 1"),
         ("threephase", "the coordinator: no connection to node 1"),
     ] {
-        let folder = Folder::new(&format!("monitored-{algorithm}"));
+        let directory = TestDir::new(&format!("monitored-{algorithm}"));
         let places = places(3);
         let at = listed(&places);
-        folder.ended(0, &["found", "old", "--algorithm", algorithm, "--at", &at]);
-        let dir = folder.0.join("old");
+        directory.ended(0, &["found", "old", "--algorithm", algorithm, "--at", &at]);
+        let dir = directory.0.join("old");
         let [first, second, _] = monitored(&dir, "");
         let mut cluster = Cluster::stopped(dir, places);
         let program = Path::new(crate::program());
@@ -151,11 +151,11 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     const PAUSE: Duration = Duration::from_millis(20);
-    let folder = Folder::new("monitored-coordinator");
+    let directory = TestDir::new("monitored-coordinator");
     let places = places(5);
     let found = ["found", "old", "--algorithm", "twophase", "--at"];
-    folder.ended(0, &[&found[..], &[&listed(&places)]].concat());
-    let dir = folder.0.join("old");
+    directory.ended(0, &[&found[..], &[&listed(&places)]].concat());
+    let dir = directory.0.join("old");
     let coordinator = "coordinator = \"replicated\"\n";
     let addresses = monitored(&dir, coordinator);
     for node in [4, 5] {
@@ -202,8 +202,8 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_say_how_they_are() {
-    let folder = Folder::new("monitor");
-    let mut cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("monitor");
+    let mut cluster = Cluster::found(&directory, "raft");
     cluster.kill();
     let free = monitored(&cluster.dir, "");
     let program = Path::new(crate::program());
@@ -228,10 +228,10 @@ async fn nodes_say_how_they_are() {
     assert_eq!(wait(free[0], "POST /metrics", 405), "GET only\n");
     assert!(wait(free[0], "GET /", 404).contains("/metrics"));
 
-    let table = folder.ended(0, &["inspect", "--config", "old/node-2.toml"]);
+    let table = directory.ended(0, &["inspect", "--config", "old/node-2.toml"]);
     assert_eq!(table.matches("leader").count(), 1, "{table}");
     assert_eq!(table.matches("follower").count(), 2, "{table}");
     cluster.stop_node(3);
-    let said = folder.ended(1, &["inspect", "--config", "old/node-2.toml", "--json"]);
+    let said = directory.ended(1, &["inspect", "--config", "old/node-2.toml", "--json"]);
     assert!(said.contains("problem: node 3"), "{said}");
 }

@@ -1,14 +1,14 @@
 //! Nodes that join or rejoin with a log whose memberships are long outdated.
 
-use super::cluster::{Cluster, Folder, PATIENCE, listed, places};
+use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
 use rustix::process::Signal;
 use std::{fs, path::Path, thread, time::Instant};
 
 /// Runs a command with the file of node `via` until the command succeeds. Returns its output.
-fn run(folder: &Folder, via: u16, words: &[&str]) -> String {
+fn run(directory: &TestDir, via: u16, words: &[&str]) -> String {
     let (file, until) = (format!("old/node-{via}.toml"), Instant::now() + PATIENCE);
     loop {
-        let output = folder.run(&[words, &["--config", &file]].concat());
+        let output = directory.run(&[words, &["--config", &file]].concat());
         if output.status.success() {
             return String::from_utf8(output.stdout).unwrap();
         }
@@ -16,13 +16,13 @@ fn run(folder: &Folder, via: u16, words: &[&str]) -> String {
     }
 }
 
-fn found(folder: &Folder, nodes: usize, flags: &[&str]) -> Cluster {
+fn found(directory: &TestDir, nodes: usize, flags: &[&str]) -> Cluster {
     let places = places(nodes);
-    folder.ended(
+    directory.ended(
         0,
         &[&["found", "old", "--at", &listed(&places)], flags].concat(),
     );
-    Cluster::start(folder.0.join("old"), places)
+    Cluster::start(directory.0.join("old"), places)
 }
 
 /// Kills a node, and starts it again on a blank disk.
@@ -36,43 +36,43 @@ fn rejoin(cluster: &mut Cluster, node: u16) {
 /// Node 1 bootstraps the group alone, so it is the only voter in the snapshot that the backup takes.
 /// The group grows to three nodes, and node 1 rejoins from that snapshot.
 fn rejoin_from_a_snapshot_with_one_voter(
-    folder: &Folder,
+    directory: &TestDir,
     algorithm: &str,
     padding: u32,
 ) -> Cluster {
-    let mut cluster = found(folder, 1, &["--algorithm", algorithm]);
-    run(folder, 1, &["kv", "key", "old"]);
-    run(folder, 1, &["backup", "backup"]);
+    let mut cluster = found(directory, 1, &["--algorithm", algorithm]);
+    run(directory, 1, &["kv", "key", "old"]);
+    run(directory, 1, &["backup", "backup"]);
     let value = "x".repeat(120_000);
     for key in 0..padding {
-        run(folder, 1, &["kv", &key.to_string(), &value]);
+        run(directory, 1, &["kv", &key.to_string(), &value]);
     }
-    cluster.add_node(folder, 2);
-    cluster.add_node(folder, 3);
-    run(folder, 1, &["kv", "key", "new"]);
+    cluster.add_node(directory, 2);
+    cluster.add_node(directory, 3);
+    run(directory, 1, &["kv", "key", "new"]);
     rejoin(&mut cluster, 1);
     cluster
 }
 
 #[test]
 fn a_rejoined_multipaxos_node_does_not_lead_alone() {
-    let folder = Folder::new("leads-alone-multipaxos");
-    let cluster = rejoin_from_a_snapshot_with_one_voter(&folder, "multipaxos", 0);
+    let directory = TestDir::new("leads-alone-multipaxos");
+    let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "multipaxos", 0);
     let until = Instant::now() + PATIENCE;
     while !fs::read_to_string(cluster.log(1))
         .unwrap()
         .contains("votes again")
     {
-        assert_eq!(run(&folder, 1, &["kv", "key"]), "new\n");
+        assert_eq!(run(&directory, 1, &["kv", "key"]), "new\n");
         assert!(Instant::now() < until, "node 1 has not caught up");
     }
-    assert_eq!(run(&folder, 1, &["kv", "key"]), "new\n");
+    assert_eq!(run(&directory, 1, &["kv", "key"]), "new\n");
 }
 
 #[test]
 fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
-    let folder = Folder::new("leads-alone-raft");
-    let cluster = rejoin_from_a_snapshot_with_one_voter(&folder, "raft", 80);
+    let directory = TestDir::new("leads-alone-raft");
+    let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "raft", 80);
     let has_snapshot = || {
         let files = fs::read_dir(cluster.dir.join("data-1/snapshots"));
         let mut files = files.into_iter().flatten().flatten();
@@ -86,43 +86,43 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
     for voter in [2, 3] {
         cluster.signal(voter, Signal::STOP);
     }
-    let read = folder.run(&["kv", "key", "--config", "old/node-1.toml"]);
+    let read = directory.run(&["kv", "key", "--config", "old/node-1.toml"]);
     assert!(!read.status.success(), "{read:?}");
     for voter in [2, 3] {
         cluster.signal(voter, Signal::CONT);
     }
     cluster.until_logged(1, "votes again");
-    assert_eq!(run(&folder, 1, &["kv", "key"]), "new\n");
+    assert_eq!(run(&directory, 1, &["kv", "key"]), "new\n");
 }
 
 #[test]
 fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     for algorithm in ["multipaxos", "raft"] {
-        let folder = Folder::new(&format!("all-replaced-{algorithm}"));
-        let mut cluster = Cluster::found(&folder, algorithm);
-        run(&folder, 1, &["kv", "key", "old"]);
+        let directory = TestDir::new(&format!("all-replaced-{algorithm}"));
+        let mut cluster = Cluster::found(&directory, algorithm);
+        run(&directory, 1, &["kv", "key", "old"]);
         for node in 4..=6 {
-            cluster.add_node(&folder, node);
+            cluster.add_node(&directory, node);
         }
         for node in 1..=3 {
-            run(&folder, 4, &["members", "--remove", &node.to_string()]);
+            run(&directory, 4, &["members", "--remove", &node.to_string()]);
             cluster.kill_node(node);
         }
-        run(&folder, 4, &["members", "--add", &listed(&places(1))]);
+        run(&directory, 4, &["members", "--add", &listed(&places(1))]);
         cluster.start_node(7, Path::new(crate::program()));
-        run(&folder, 4, &["kv", "key", "new"]);
-        run(&folder, 4, &["members", "--promote", "7"]);
+        run(&directory, 4, &["kv", "key", "new"]);
+        run(&directory, 4, &["members", "--promote", "7"]);
     }
 }
 
 /// Node 4 knows an earlier disk of node 5, and only node 5 can be elected.
 #[test]
 fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
-    let folder = Folder::new("missed-readmission");
-    let mut cluster = found(&folder, 5, &["--shards", "2"]);
+    let directory = TestDir::new("missed-readmission");
+    let mut cluster = found(&directory, 5, &["--shards", "2"]);
     let write = |value| {
         for key in ["a", "b", "c", "d"] {
-            run(&folder, 1, &["kv", key, value]);
+            run(&directory, 1, &["kv", key, value]);
         }
     };
     write("1");
@@ -141,6 +141,6 @@ fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
         cluster.start_node(node, Path::new(crate::program()));
     }
     for key in ["a", "b", "c", "d"] {
-        assert_eq!(run(&folder, 3, &["kv", key]), "4\n");
+        assert_eq!(run(&directory, 3, &["kv", key]), "4\n");
     }
 }

@@ -1,6 +1,7 @@
-//! Recovery after most disks are lost: the remaining data is reported, and a new cluster is founded from it.
+//! Recovery after most disks are lost: the surviving data is reported, and a new cluster is created
+//! from it.
 
-use super::cluster::{Cluster, Folder, Load, call, keys, keys_of, listed, places};
+use super::cluster::{Cluster, Load, TestDir, call, keys, keys_of, listed, places};
 use consensus_core::{ClientId, storage::wal};
 use rustix::process::Signal;
 use std::{
@@ -12,8 +13,8 @@ use std::{
 };
 
 async fn goes_on_without_most(algorithm: &str) {
-    let folder = Folder::new(&format!("recover-{algorithm}"));
-    let mut old = Cluster::found(&folder, algorithm);
+    let directory = TestDir::new(&format!("recover-{algorithm}"));
+    let mut old = Cluster::found(&directory, algorithm);
     let load = Load::start(old.client("client"));
     load.more(100).await;
     // From here on node 3 receives nothing.
@@ -22,33 +23,34 @@ async fn goes_on_without_most(algorithm: &str) {
     let written = load.end().await;
     // Two of three nodes run, so every acknowledged write is on both disks.
     old.kill();
-    fs::remove_dir_all(folder.0.join("old/data-2")).unwrap();
+    fs::remove_dir_all(directory.0.join("old/data-2")).unwrap();
 
     let survivors = ["recover", "old/data-3", "old/data-1"];
-    let before = fs::read(folder.0.join("old/data-1/identity")).unwrap();
-    let said = folder.ended(0, &survivors);
+    let before = fs::read(directory.0.join("old/data-1/identity")).unwrap();
+    let said = directory.ended(0, &survivors);
     assert!(said.contains("best: old/data-1\n"), "{said}");
     assert!(said.contains("LOST: every entry after"), "{said}");
-    // These two could go on by themselves.
+    // These two still form a majority.
     assert!(said.contains("start them instead"), "{said}");
     let (new, at) = (places(3), String::new());
     let at = at + &listed(&new);
     let into = ["--into", "new", "--at", &at];
     let words = [&survivors[..], &into].concat();
-    let said = folder.ended(2, &words);
+    let said = directory.ended(2, &words);
     assert!(
-        said.contains("--accept-loss") && !folder.0.join("new").exists(),
+        said.contains("--accept-loss") && !directory.0.join("new").exists(),
         "{said}"
     );
-    // What is left is printed first, and founding goes on although nobody reads it.
+    // The survivors are printed first, and the cluster is created even though the output pipe is
+    // closed.
     let accepted = [&words[..], &["--accept-loss"]].concat();
-    assert_eq!(folder.ended_unread(&accepted), Some(0));
+    assert_eq!(directory.ended_unread(&accepted), Some(0));
     assert_eq!(
-        fs::read(folder.0.join("old/data-1/identity")).unwrap(),
+        fs::read(directory.0.join("old/data-1/identity")).unwrap(),
         before
     );
 
-    let new = Cluster::start(folder.0.join("new"), new);
+    let new = Cluster::start(directory.0.join("new"), new);
     assert_eq!(keys(&new.client("client"), written).await, written);
     let load = Load::start(new.client("client"));
     load.more(20).await;
@@ -69,8 +71,8 @@ async fn multipaxos_goes_on_from_the_best_survivor_once_the_loss_was_accepted() 
 /// acknowledged writes are lost.
 async fn two_disks_are_destroyed_under_load(algorithm: &str) {
     const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
-    let folder = Folder::new(&format!("destroyed-{algorithm}"));
-    let mut old = Cluster::found(&folder, algorithm);
+    let directory = TestDir::new(&format!("destroyed-{algorithm}"));
+    let mut old = Cluster::found(&directory, algorithm);
     let loads = CLIENTS.map(|name| Load::named(old.client("client"), name));
     for load in &loads {
         load.more(50).await;
@@ -82,32 +84,32 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
     let since = Instant::now();
     for node in [1, 2] {
         old.kill_node(node);
-        fs::remove_dir_all(folder.0.join(format!("old/data-{node}"))).unwrap();
+        fs::remove_dir_all(directory.0.join(format!("old/data-{node}"))).unwrap();
     }
     old.kill_node(3);
     let acknowledged = loads.map(Load::abandon);
 
     let files = || {
-        let entries = fs::read_dir(folder.0.join("old/data-3")).unwrap();
+        let entries = fs::read_dir(directory.0.join("old/data-3")).unwrap();
         let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
         files.sort();
         let bytes = files.iter().map(|file| fs::read(file).unwrap_or_default());
         bytes.collect::<Vec<_>>()
     };
     let before = files();
-    let said = folder.ended(0, &["recover", "old/data-3"]);
+    let said = directory.ended(0, &["recover", "old/data-3"]);
     assert!(files() == before, "reading has changed the survivor");
     let new = places(3);
     let at = listed(&new);
     let into = ["recover", "old/data-3", "--into", "new", "--at", &at];
-    folder.ended(0, &[&into[..], &["--accept-loss"]].concat());
-    let new = Cluster::start(folder.0.join("new"), new);
+    directory.ended(0, &[&into[..], &["--accept-loss"]].concat());
+    let new = Cluster::start(directory.0.join("new"), new);
     let client = new.client("client");
     call(&client, ClientId(5), 0, None).await;
     let serves = since.elapsed();
 
-    // Of each client the first writes are there and none is missing in between: what is lost is what was written
-    // last, after the entry that the command had named.
+    // Each client's writes survive as a prefix without gaps: only the latest ones, after the entry
+    // that the command reported, are lost.
     let last = said.lines().find_map(|line| {
         let rest = line.strip_prefix("LOST: every entry after ")?;
         rest.split('.').next()?.parse::<u64>().ok()
@@ -145,29 +147,29 @@ async fn multipaxos_serves_again_after_two_of_three_disks_were_destroyed_under_l
 
 #[test]
 fn a_node_that_runs_is_no_survivor() {
-    let folder = Folder::new("recover-running");
-    let cluster = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("recover-running");
+    let cluster = Cluster::found(&directory, "raft");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async { call(&cluster.client("client"), ClientId(5), 0, None).await });
-    let said = folder.ended(2, &["recover", "old/data-1"]);
+    let said = directory.ended(2, &["recover", "old/data-1"]);
     assert!(said.contains("old/data-1"), "{said}");
 }
 
-/// Its log alone has only what came after the snapshot.
+/// Its log holds only the entries after the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_snapshot_is_damaged_is_no_survivor() {
-    let folder = Folder::new("recover-damaged");
-    let mut old = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("recover-damaged");
+    let mut old = Cluster::found(&directory, "raft");
     let load = Load::start(old.client("client"));
     load.more(20).await;
     // Has node 1 keep its state.
     let words = ["backup", "state.backup", "--config", "old/node-1.toml"];
     let backup = [&words[..], &["--node", "1"]].concat();
-    tokio::task::block_in_place(|| folder.ended(0, &backup));
+    tokio::task::block_in_place(|| directory.ended(0, &backup));
     load.more(20).await;
     load.end().await;
     old.kill();
-    let snapshots = fs::read_dir(folder.0.join("old/data-1/snapshots")).unwrap();
+    let snapshots = fs::read_dir(directory.0.join("old/data-1/snapshots")).unwrap();
     for entry in snapshots {
         let file = entry.unwrap().path();
         let mut bytes = fs::read(&file).unwrap();
@@ -175,10 +177,10 @@ async fn a_node_whose_snapshot_is_damaged_is_no_survivor() {
         bytes[middle] ^= 1;
         fs::write(&file, bytes).unwrap();
     }
-    let said = folder.ended(0, &["recover", "old/data-1", "old/data-2"]);
+    let said = directory.ended(0, &["recover", "old/data-1", "old/data-2"]);
     assert!(said.contains("left out: old/data-1"), "{said}");
     assert!(said.contains("best: old/data-2\n"), "{said}");
-    let said = folder.ended(2, &["recover", "old/data-1"]);
+    let said = directory.ended(2, &["recover", "old/data-1"]);
     assert!(said.contains(&restore_command()), "{said}");
 }
 
@@ -189,7 +191,7 @@ fn flip_bit(file: &Path, at: u64) {
     file.write_all_at(&[byte[0] ^ 1], at).unwrap();
 }
 
-/// Damages one record of a node's log: `which` is told how many there are.
+/// Corrupts one record of a node's log. `which` picks it, given the number of records.
 fn damage_log(data: &Path, which: impl FnOnce(usize) -> usize) {
     let records = wal::places(data).unwrap();
     let record = &records[which(records.len())];
@@ -199,73 +201,73 @@ fn damage_log(data: &Path, which: impl FnOnce(usize) -> usize) {
 /// Disks of one batch fail together: the last log is read for the first time in months when the others are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_a_node_whose_log_is_damaged_the_snapshot_is_left() {
-    let folder = Folder::new("recover-damaged-log");
-    let mut old = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("recover-damaged-log");
+    let mut old = Cluster::found(&directory, "raft");
     let load = Load::start(old.client("client"));
     load.more(20).await;
     // Has node 1 keep its state.
     let words = ["backup", "state.backup", "--config", "old/node-1.toml"];
     let backup = [&words[..], &["--node", "1"]].concat();
     let written = load.written.load(SeqCst);
-    tokio::task::block_in_place(|| folder.ended(0, &backup));
+    tokio::task::block_in_place(|| directory.ended(0, &backup));
     load.more(20).await;
     load.end().await;
     old.kill();
-    // Needed for nothing here: the records say the same.
+    // These files are not needed here, because the records identify the protocol.
     for node in [1, 2] {
-        flip_bit(&folder.0.join(format!("old/data-{node}/founding")), 20);
+        flip_bit(&directory.0.join(format!("old/data-{node}/founding")), 20);
     }
-    let said = folder.ended(0, &["recover", "old/data-1"]);
+    let said = directory.ended(0, &["recover", "old/data-1"]);
     assert!(said.contains("best: old/data-1\n"), "{said}");
-    damage_log(&folder.0.join("old/data-1"), |_| 0);
-    let said = folder.ended(0, &["recover", "old/data-1", "old/data-2"]);
+    damage_log(&directory.0.join("old/data-1"), |_| 0);
+    let said = directory.ended(0, &["recover", "old/data-1", "old/data-2"]);
     assert!(said.contains("left out: old/data-1"), "{said}");
     assert!(said.contains("best: old/data-2\n"), "{said}");
 
-    let said = folder.ended(2, &["recover", "old/data-1"]);
+    let said = directory.ended(2, &["recover", "old/data-1"]);
     let named = said.split(&format!("{} ", restore_command())).nth(1);
     let file = named.and_then(|rest| rest.split(' ').next());
     let file = file.unwrap_or_else(|| panic!("{said}"));
     assert!(file.starts_with("old/data-1/snapshots/"), "{said}");
     let places = places(1);
-    folder.ended(0, &["restore", file, "new", "--at", &listed(&places)]);
-    let new = Cluster::start(folder.0.join("new"), places);
+    directory.ended(0, &["restore", file, "new", "--at", &listed(&places)]);
+    let new = Cluster::start(directory.0.join("new"), places);
     keys(&new.client("client"), written).await;
 }
 
 /// Every state that the node once had is a legal one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
-    let folder = Folder::new("recover-before-damage");
-    let mut old = Cluster::found(&folder, "raft");
+    let directory = TestDir::new("recover-before-damage");
+    let mut old = Cluster::found(&directory, "raft");
     let load = Load::start(old.client("client"));
     load.more(50).await;
     let written = load.end().await;
     old.kill();
-    let data = folder.0.join("old/data-1");
+    let data = directory.0.join("old/data-1");
     damage_log(&data, |records| records / 2);
     // Then the records before the damage have to show whose they are.
     flip_bit(&data.join("founding"), 20);
     let places = places(1);
     let at = listed(&places);
     let into = ["recover", "old/data-1", "--into", "new", "--at", &at];
-    let said = folder.ended(0, &[&into[..], &["--accept-loss"]].concat());
+    let said = directory.ended(0, &[&into[..], &["--accept-loss"]].concat());
     assert!(said.contains("up to the damage in its log"), "{said}");
-    let new = Cluster::start(folder.0.join("new"), places);
+    let new = Cluster::start(directory.0.join("new"), places);
     let kept = keys(&new.client("client"), 1).await;
     assert!(kept < written, "{kept} of {written}: {said}");
 }
 
-/// The log has only what came after it, so the node does not start.
+/// The log holds only the entries after the snapshot, so the node does not start.
 #[test]
 fn a_check_misses_the_snapshot_on_which_the_log_rests() {
-    let folder = Folder::new("check-snapshot");
+    let directory = TestDir::new("check-snapshot");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let file = folder.0.join("old/node-1.toml");
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let file = directory.0.join("old/node-1.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("snapshot_bytes = 100\n{text}")).unwrap();
-    let mut cluster = Cluster::start(folder.0.join("old"), places);
+    let mut cluster = Cluster::start(directory.0.join("old"), places);
     let snapshots = cluster.dir.join("data-1/snapshots");
     let kept = || -> Vec<_> {
         let files = fs::read_dir(&snapshots).into_iter().flatten();
@@ -274,7 +276,7 @@ fn a_check_misses_the_snapshot_on_which_the_log_rests() {
             .filter(|file| file.extension().is_some_and(|kind| kind == "snapshot"))
             .collect()
     };
-    let write = || folder.ended(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
+    let write = || directory.ended(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
     while kept().is_empty() {
         write();
     }
@@ -282,11 +284,11 @@ fn a_check_misses_the_snapshot_on_which_the_log_rests() {
     write();
     cluster.stop_node(1);
     let check = ["node", "--check", "--config", "old/node-1.toml"];
-    folder.ended(0, &check);
+    directory.ended(0, &check);
     kept()
         .iter()
         .for_each(|file| fs::remove_file(file).unwrap());
-    let said = folder.ended(2, &check);
+    let said = directory.ended(2, &check);
     assert!(said.contains("holds no snapshot"), "{said}");
 }
 

@@ -1,6 +1,7 @@
-//! A service of one's own, whose nodes have no configuration: operated by the folder of its `ClusterDir`.
+//! A service of one's own, whose nodes have no configuration: operated by the directory of its
+//! `ClusterDir`.
 
-use super::cluster::Folder;
+use super::cluster::TestDir;
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine};
 use net_quic::testing::TestCluster;
@@ -32,8 +33,8 @@ impl StateMachine for Count {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_a_service_are_reached_by_its_folder() {
-    let folder = Folder::new("service");
+async fn nodes_of_a_service_are_reached_by_its_directory() {
+    let directory = TestDir::new("service");
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Count::default()).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(Duration::from_secs(60)).await.unwrap();
@@ -45,7 +46,7 @@ async fn nodes_of_a_service_are_reached_by_its_folder() {
     let dir = data.parent().unwrap().to_str().unwrap();
     let run = |status, words: &[&str]| {
         let words = [words, &["--cluster", dir, "--at", &at[..]]].concat();
-        tokio::task::block_in_place(|| folder.ended(status, &words))
+        tokio::task::block_in_place(|| directory.ended(status, &words))
     };
     let table = run(0, &["inspect"]);
     assert!(table.contains("leader"), "{table}");
@@ -70,17 +71,18 @@ async fn nodes_of_a_service_are_reached_by_its_folder() {
     assert!(said.contains("ClusterDir::join"), "{said}");
 }
 
-/// A `ClusterDir` makes a folder that is not there: with a mistyped name an operator would have a second cluster.
+/// `ClusterDir` creates a missing directory, so a mistyped name would give the operator a second
+/// cluster.
 #[test]
-fn an_operator_makes_no_cluster_by_a_mistyped_folder() {
-    let folder = Folder::new("mistyped");
+fn an_operator_makes_no_cluster_by_a_mistyped_directory() {
+    let directory = TestDir::new("mistyped");
     let words = ["inspect", "--cluster", "clutser", "--at", "127.0.0.1:4701"];
-    let said = folder.ended(2, &words);
+    let said = directory.ended(2, &words);
     assert!(said.contains("clutser holds no cluster"), "{said}");
-    assert_eq!(folder.named(""), 0);
+    assert_eq!(directory.named(""), 0);
 
-    // As with a folder of another user.
-    std::fs::write(folder.0.join("clutser"), "").unwrap();
-    let said = folder.ended(2, &words);
+    // As with a directory of another user.
+    std::fs::write(directory.0.join("clutser"), "").unwrap();
+    let said = directory.ended(2, &words);
     assert!(said.contains("cannot read clutser/ca.pem"), "{said}");
 }

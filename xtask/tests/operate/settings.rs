@@ -1,12 +1,12 @@
 //! Settings of running nodes are changed under load: files and SIGHUP.
 
-use super::cluster::{Cluster, Folder, Load, listed, places, until_all};
+use super::cluster::{Cluster, Load, TestDir, listed, places, until_all};
 use std::{fs, path::Path, time::Instant};
 
 /// `option` is the one that decides in the protocol, as `inspect` shows it; it is a `share` of the timeout.
 async fn changed_under_load(algorithm: &str, option: &str, share: u64) {
-    let folder = Folder::new(&format!("settings-{algorithm}"));
-    let mut cluster = Cluster::found(&folder, algorithm);
+    let directory = TestDir::new(&format!("settings-{algorithm}"));
+    let mut cluster = Cluster::found(&directory, algorithm);
     let load = Load::start(cluster.client("client"));
     load.more(100).await;
     let is_set = |ms: u64| {
@@ -68,10 +68,10 @@ async fn timeouts_and_limits_of_multipaxos_change_without_a_restart() {
 /// Its terminal was closed, or the program that read its log has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_not_read_follows_sighup() {
-    let folder = Folder::new("unread");
+    let directory = TestDir::new("unread");
     let places = places(1);
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let mut cluster = Cluster::start(folder.0.join("old"), Vec::new());
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let mut cluster = Cluster::start(directory.0.join("old"), Vec::new());
     cluster.places = places;
     cluster.start_unread(1);
     let is_set = |ms: u64| {
@@ -84,14 +84,14 @@ async fn a_node_whose_log_is_not_read_follows_sighup() {
     cluster.stop_node(1);
 }
 
-/// At the next reboot every founder would refuse to start.
+/// Otherwise every initial member would refuse to start at the next reboot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_never_changes_is_named_at_sighup() {
-    let folder = Folder::new("for-ever");
+    let directory = TestDir::new("for-ever");
     let mut places = places(2);
     let added = places.pop().unwrap();
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let cluster = Cluster::start(folder.0.join("old"), places);
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let cluster = Cluster::start(directory.0.join("old"), places);
     let is_up = |seen: &serde_json::Value| seen["node"] == 1;
     until_all(&cluster, "is up", is_up).await;
     cluster.configure(&[("groups", "2"), ("disk", "\"07\""), ("calls_open", "100")]);
@@ -112,8 +112,8 @@ async fn what_never_changes_is_named_at_sighup() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
     for groups in [1, 2] {
-        let folder = Folder::new(&format!("older-file-{groups}"));
-        let mut cluster = Cluster::found_groups(&folder, groups);
+        let directory = TestDir::new(&format!("older-file-{groups}"));
+        let mut cluster = Cluster::found_groups(&directory, groups);
         let file = cluster.config(3);
         let older = fs::read_to_string(&file).unwrap();
         cluster.kill_node(3);
@@ -141,7 +141,7 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
         for text in [&without_joins, &older] {
             fs::write(&file, text).unwrap();
             for command in [&node[..], &check] {
-                let said = folder.ended(2, command);
+                let said = directory.ended(2, command);
                 assert_eq!(said.lines().count(), 1, "{said}");
                 assert!(said.contains("older than its last `--rejoin`"), "{said}");
                 let lines = said.split('`').filter(is_written);
@@ -156,7 +156,7 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
                 .map(str::to_owned),
         );
         fs::write(&file, named.join("\n")).unwrap();
-        folder.ended(0, &check);
+        directory.ended(0, &check);
         cluster.start_node(3, Path::new(crate::program()));
         until_all(&cluster, "is up", |seen| seen["node"].is_u64()).await;
     }

@@ -1,6 +1,7 @@
-//! Nodes with replicated shards: each of them may lose its disk, and a backup brings back what all have lost.
+//! Nodes with replicated shards: any one may lose its disk, and a backup restores the data if all
+//! do.
 
-use super::cluster::{Cluster, Folder, PATIENCE, listed, places, until_all};
+use super::cluster::{Cluster, PATIENCE, TestDir, listed, places, until_all};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire as _, kv,
@@ -42,8 +43,8 @@ async fn pay(client: &Client, node: u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_outlives_all_disks_that_it_was_written_to() {
-    let folder = Folder::new("shards-rejoin");
-    let mut cluster = Cluster::found_with(&folder, "twophase", "shards = 4");
+    let directory = TestDir::new("shards-rejoin");
+    let mut cluster = Cluster::found_with(&directory, "twophase", "shards = 4");
     until_all(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
@@ -62,11 +63,11 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
         voters.is_some_and(|voters| voters.len() == 3)
     };
     until_all(&cluster, "knows three voters", three_vote).await;
-    let said = folder.ended(
+    let said = directory.ended(
         2,
         &["members", "--config", "old/node-1.toml", "--remove", "4"],
     );
-    assert!(said.contains("node 4 is no member"), "{said}");
+    assert!(said.contains("node 4 is not a member"), "{said}");
 
     cluster.kill();
     for node in [2, 3] {
@@ -83,14 +84,14 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_writes_and_reads_a_key() {
-    let folder = Folder::new("shards-kv");
-    let cluster = Cluster::found_with(&folder, "twophase", "shards = 4");
+    let directory = TestDir::new("shards-kv");
+    let cluster = Cluster::found_with(&directory, "twophase", "shards = 4");
     until_all(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
     .await;
     let kv = |status, words: &[&str]| {
-        folder.ended(
+        directory.ended(
             status,
             &[&["kv", "--config", "old/node-1.toml"], words].concat(),
         )
@@ -110,9 +111,9 @@ pub(crate) async fn read(client: &Client, keys: Vec<Bytes>) -> Vec<Item> {
 /// Every payment adds to all accounts, so they are equal at any moment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards() {
-    let folder = Folder::new("shards-backup");
-    let run = |status, words: &[&str]| block_in_place(|| folder.ended(status, words));
-    let mut old = Cluster::found_with(&folder, "twophase", "shards = 4");
+    let directory = TestDir::new("shards-backup");
+    let run = |status, words: &[&str]| block_in_place(|| directory.ended(status, words));
+    let mut old = Cluster::found_with(&directory, "twophase", "shards = 4");
     let mut session = old.client("client").session(PATIENCE).await.unwrap();
     let filler: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
     let value = |key: &Bytes| Bytes::from(key.repeat(200));
@@ -147,14 +148,14 @@ async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards(
     old.kill();
 
     assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is whole"));
-    let whole = fs::read(folder.0.join("shards.backup")).unwrap();
-    fs::write(folder.0.join("cut.backup"), &whole[..whole.len() / 2]).unwrap();
+    let whole = fs::read(directory.0.join("shards.backup")).unwrap();
+    fs::write(directory.0.join("cut.backup"), &whole[..whole.len() / 2]).unwrap();
     assert!(run(1, &["backup", "--verify", "cut.backup"]).contains("ends early"));
     let places = places(3);
     let at = listed(&places);
     assert!(run(2, &["restore", "shards.backup", "new", "--at", &at]).contains("--shards 4"));
     run(0, &["found", "new", "--shards", "3", "--at", &at]);
-    let new = Cluster::start(folder.0.join("new"), places);
+    let new = Cluster::start(directory.0.join("new"), places);
     until_all(&new, "knows leaders", |status| !status["leader"].is_null()).await;
     run(2, &["restore", "cut.backup", "--config", "new/node-2.toml"]);
     run(

@@ -1,6 +1,6 @@
 //! Signals that arrive while a command is still starting.
 
-use super::cluster::{Cluster, Folder, listed, places};
+use super::cluster::{Cluster, TestDir, listed, places};
 use rustix::process::Signal;
 use std::{
     fs::{self, File},
@@ -18,10 +18,10 @@ fn make_pipe(file: &Path) {
 /// Reading the node file is the first step of every start, also with `--rejoin`.
 #[test]
 fn a_hangup_during_the_start_reloads_the_node_afterwards() {
-    let (folder, places) = (Folder::new("early-hangup"), places(1));
-    folder.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let mut cluster = Cluster::stopped(folder.0.join("old"), places);
-    let (file, saved) = (cluster.config(1), folder.0.join("saved.toml"));
+    let (directory, places) = (TestDir::new("early-hangup"), places(1));
+    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let mut cluster = Cluster::stopped(directory.0.join("old"), places);
+    let (file, saved) = (cluster.config(1), directory.0.join("saved.toml"));
     let text = fs::read(&file).unwrap();
     fs::rename(&file, &saved).unwrap();
     make_pipe(&file);
@@ -50,9 +50,9 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
     if !container("true").status().is_ok_and(|end| end.success()) {
         return eprintln!("skipped: this user cannot create a PID namespace");
     }
-    let folder = Folder::new("first-process");
+    let directory = TestDir::new("first-process");
     for command in ["node", "inspect"] {
-        let file = folder.0.join(command);
+        let file = directory.0.join(command);
         make_pipe(&file);
         let mut start = container(crate::program());
         let mut unshare = start

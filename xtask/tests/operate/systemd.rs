@@ -1,27 +1,31 @@
 //! The commands of the manual for nodes under systemd, without systemd.
 
-use super::cluster::{Folder, listed, places};
+use super::cluster::{TestDir, listed, places};
 use std::{fs, path::Path, process::Command};
 
-/// As after a restore on the machines of the old cluster: two logs in one folder are of no use to either.
+/// As after a restore on the machines of the old cluster: two logs in one directory are of no use
+/// to either.
 #[test]
 fn the_manual_copies_all_nodes_and_overwrites_no_data() {
-    let folder = Folder::plain("systemd");
+    let directory = TestDir::plain("systemd");
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/systemd.md");
     let manual = fs::read_to_string(manual).unwrap();
-    let home = folder.0.join("home");
+    let home = directory.0.join("home");
     let lines = manual.lines();
     let lines = lines.skip_while(|line| !line.starts_with("mkdir /var/lib/consensus"));
     let lines: Vec<_> = lines.take_while(|line| !line.starts_with("```")).collect();
     let script = lines.join("\n");
     let script = script.replace("/var/lib/consensus", &home.display().to_string());
-    // They change nothing outside the folder.
+    // They change nothing outside the directory.
     let script = format!("chown() {{ :; }}\nsystemctl() {{ echo \"$@\"; }}\n{script}");
     let found_and_copy = || {
         let at = listed(&places(3));
-        folder.ended(0, &["found", "cluster", "--at", &at]);
+        directory.ended(0, &["found", "cluster", "--at", &at]);
         let mut shell = Command::new("/bin/sh");
-        let copied = shell.args(["-c", &script]).current_dir(&folder.0).output();
+        let copied = shell
+            .args(["-c", &script])
+            .current_dir(&directory.0)
+            .output();
         String::from_utf8(copied.unwrap().stdout).unwrap()
     };
     let started = found_and_copy();
@@ -30,12 +34,12 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
     assert_eq!(nodes, ["1", "2", "3"], "one of three elects no leader");
     for node in nodes {
         let file = format!("home/node-{node}.toml");
-        folder.ended(0, &["node", "--check", "--config", &file]);
+        directory.ended(0, &["node", "--check", "--config", &file]);
     }
 
     let identity = || fs::read(home.join("data-1/identity")).unwrap();
     let before = identity();
-    fs::remove_dir_all(folder.0.join("cluster")).unwrap();
+    fs::remove_dir_all(directory.0.join("cluster")).unwrap();
     assert_eq!(found_and_copy(), "", "the old nodes are started");
     assert_eq!(identity(), before);
 }

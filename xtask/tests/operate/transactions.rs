@@ -1,6 +1,6 @@
 //! Transactions over resources of a service: an operator sees what is in doubt, and settles it.
 
-use super::cluster::{Folder, PATIENCE, listed, places};
+use super::cluster::{PATIENCE, TestDir, listed, places};
 use consensus_core::{
     NodeId,
     contract::atomic_commit::{Event, Kept, Outcome, Request, Transaction, Vote},
@@ -118,8 +118,9 @@ async fn start(
             ..wal::Options::default()
         },
     };
-    // The test alone ends the transaction, however slow the machine is: the coordinator does not give up, and a participant in
-    // doubt does not ask the one that has not voted, which would abort it.
+    // Only the test resolves the transaction, however slow the machine is: the coordinator never
+    // gives up, and an in-doubt participant does not query the one that has not voted, which would
+    // abort it.
     settings.protocol.vote_rounds = u32::MAX;
     settings.protocol.inquire = Duration::from_secs(3600);
     let service = ExternalService::new(Some(COORDINATOR), resource, 64, 64);
@@ -129,9 +130,9 @@ async fn start(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_sees_what_is_in_doubt_and_settles_it() {
-    let folder = Folder::new("transactions");
+    let directory = TestDir::new("transactions");
     let at = places(3);
-    let dir = ClusterDir::open_or_create(&folder.0.join("bank"), &at).unwrap();
+    let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &at).unwrap();
     let (at, other) = (listed(&at), Willing::default());
     other.state().is_held = true;
     let _nodes = [
@@ -141,7 +142,7 @@ async fn an_operator_sees_what_is_in_doubt_and_settles_it() {
     ];
     let run = |words: &[&str]| {
         let command = ["transactions", "--cluster", "bank", "--at", &at[..]];
-        block_in_place(|| folder.run(&[&command, words].concat()))
+        block_in_place(|| directory.run(&[&command, words].concat()))
     };
     let until_listed = |text: &str| {
         let until = Instant::now() + PATIENCE;

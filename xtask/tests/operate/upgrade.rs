@@ -5,7 +5,7 @@
 //! Without the variable the tests print that and pass.
 
 use super::{
-    cluster::{Cluster, Folder, Load, PATIENCE, keys, places, until_all},
+    cluster::{Cluster, Load, PATIENCE, TestDir, keys, places, until_all},
     shards::{ACCOUNTS, payment, read},
 };
 use bytes::Bytes;
@@ -66,8 +66,8 @@ fn released_with_groups() -> Option<&'static Path> {
 
 /// Takes minutes the first time.
 fn build(commit: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("released-{commit}"));
-    let source = folder.join("source");
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("released-{commit}"));
+    let source = directory.join("source");
     fs::create_dir_all(&source).unwrap();
     let mut archive = Command::new("git");
     let archive = archive.args(["archive", commit]).stdout(Stdio::piped());
@@ -80,20 +80,29 @@ fn build(commit: &str) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     let cargo = cargo.args(["build", "--locked", "--package", "xtask", "--target-dir"]);
     let built = cargo
-        .arg(folder.join("target"))
+        .arg(directory.join("target"))
         .current_dir(&source)
         .status();
     assert!(built.unwrap().success());
-    folder.join("target/debug/xtask")
+    directory.join("target/debug/xtask")
 }
 
-/// The folder of three nodes that the release has founded, with its certificates, configuration and disks. And their
-/// addresses. Each configuration begins with `line`.
-fn prepare(folder: &Folder, old: &Path, algorithm: &str, line: &str) -> (PathBuf, Vec<SocketAddr>) {
-    let dir = folder.0.join("old");
+/// Has the old release bootstrap three nodes, and returns their directory and addresses. Each
+/// configuration begins with `line`.
+fn prepare(
+    directory: &TestDir,
+    old: &Path,
+    algorithm: &str,
+    line: &str,
+) -> (PathBuf, Vec<SocketAddr>) {
+    let dir = directory.0.join("old");
     let run = |words: &[&str]| {
         let mut command = Command::new(old);
-        let ran = command.args(words).current_dir(&folder.0).output().unwrap();
+        let ran = command
+            .args(words)
+            .current_dir(&directory.0)
+            .output()
+            .unwrap();
         assert!(ran.status.success(), "{words:?}: {ran:?}");
     };
     run(&["certs", "old"]);
@@ -121,12 +130,12 @@ fn prepare(folder: &Folder, old: &Path, algorithm: &str, line: &str) -> (PathBuf
 }
 
 /// Starts such nodes with the release's program.
-fn found(folder: &Folder, old: &Path, algorithm: &str) -> Cluster {
-    found_with(folder, old, algorithm, "")
+fn found(directory: &TestDir, old: &Path, algorithm: &str) -> Cluster {
+    found_with(directory, old, algorithm, "")
 }
 
-fn found_with(folder: &Folder, old: &Path, algorithm: &str, line: &str) -> Cluster {
-    let (dir, places) = prepare(folder, old, algorithm, line);
+fn found_with(directory: &TestDir, old: &Path, algorithm: &str, line: &str) -> Cluster {
+    let (dir, places) = prepare(directory, old, algorithm, line);
     let mut cluster = Cluster::stopped(dir, places);
     for node in 1..=3 {
         cluster.start_node(node, old);
@@ -170,14 +179,14 @@ async fn replace(cluster: &mut Cluster, node: u16, load: &Load) {
 
 async fn replaced_under_load(algorithm: &str) {
     let Some(old) = released() else { return };
-    let folder = Folder::new(&format!("upgrade-{algorithm}"));
-    let mut cluster = found(&folder, old, algorithm);
+    let directory = TestDir::new(&format!("upgrade-{algorithm}"));
+    let mut cluster = found(&directory, old, algorithm);
     let load = Load::start(cluster.client("client"));
     load.more(200).await;
     replace(&mut cluster, 1, &load).await;
     // Only this node can take one, whichever leads.
     let backup = ["backup", "first.backup", "--config", "old/node-1.toml"];
-    tokio::task::block_in_place(|| folder.ended(0, &backup));
+    tokio::task::block_in_place(|| directory.ended(0, &backup));
     for node in 2..=3 {
         replace(&mut cluster, node, &load).await;
     }
@@ -200,8 +209,8 @@ async fn nodes_of_multipaxos_are_upgraded_one_at_a_time_and_no_request_fails() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
     let Some(old) = released() else { return };
-    let folder = Folder::new("upgrade-paxos");
-    let mut cluster = found(&folder, old, "paxos");
+    let directory = TestDir::new("upgrade-paxos");
+    let mut cluster = found(&directory, old, "paxos");
     let load = Load::start(cluster.client("client"));
     load.more(200).await;
     for node in 1..=3 {
@@ -227,8 +236,8 @@ async fn groups_replaced_under_load(algorithm: &str) {
     let Some(old) = released_with_groups() else {
         return;
     };
-    let folder = Folder::new(&format!("upgrade-groups-{algorithm}"));
-    let mut cluster = found_with(&folder, old, algorithm, &format!("groups = {GROUPS}"));
+    let directory = TestDir::new(&format!("upgrade-groups-{algorithm}"));
+    let mut cluster = found_with(&directory, old, algorithm, &format!("groups = {GROUPS}"));
     let groups = || (1..=GROUPS).map(GroupId);
     // A node rejects requests for a group that it has not started yet.
     for (node, group) in (1..=3).flat_map(|node| groups().map(move |group| (node, group))) {
@@ -290,8 +299,8 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
     let Some(old) = released_with_groups() else {
         return;
     };
-    let folder = Folder::new("upgrade-shards");
-    let mut cluster = found_with(&folder, old, "twophase", "shards = 4");
+    let directory = TestDir::new("upgrade-shards");
+    let mut cluster = found_with(&directory, old, "twophase", "shards = 4");
     let load = Load::sending(cluster.client("client"), |_| kv::encode(&payment()));
     load.more(20).await;
     for node in UPGRADE_ORDER {
@@ -318,8 +327,8 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
     let Some(old) = released() else { return };
-    let folder = Folder::new("upgrade-bootstrap");
-    let (dir, places) = prepare(&folder, old, "raft", "");
+    let directory = TestDir::new("upgrade-bootstrap");
+    let (dir, places) = prepare(&directory, old, "raft", "");
     let mut cluster = Cluster::stopped(dir, places);
     for (node, program) in [(1, old), (2, crate::program().as_ref()), (3, old)] {
         cluster.start_node(node, program);
@@ -336,8 +345,8 @@ async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
 /// The new program fails at a node, which goes back to the old one with an empty disk. A later upgrade succeeds.
 async fn taken_back_under_load(algorithm: &str) {
     let Some(old) = released() else { return };
-    let folder = Folder::new(&format!("downgrade-{algorithm}"));
-    let mut cluster = found(&folder, old, algorithm);
+    let directory = TestDir::new(&format!("downgrade-{algorithm}"));
+    let mut cluster = found(&directory, old, algorithm);
     let load = Load::start(cluster.client("client"));
     load.more(200).await;
     // At the second, an upgraded node has to accept the old program with its new disk.
@@ -374,24 +383,24 @@ impl Completion for Unheard {
 
 /// It would report transactions as committed that it does not find in the database.
 #[test]
-fn the_first_release_refuses_the_upgraded_folder_of_a_participant_with_a_database() {
+fn the_first_release_refuses_the_upgraded_directory_of_a_participant_with_a_database() {
     let Some(old) = released() else { return };
     if !is_first_release(old) {
         return println!("skipped: only release 0.1.0 misreads such a directory");
     }
-    let folder = Folder::new("downgrade-participant");
-    let (dir, _) = prepare(&folder, old, "twophase", "");
+    let directory = TestDir::new("downgrade-participant");
+    let (dir, _) = prepare(&directory, old, "twophase", "");
     let data = dir.join("data-2");
     let (identity, _) = wal::whose(&data).unwrap();
-    // What the runtime does for such a participant.
+    // The runtime does the same for such a participant.
     let mut opened = Wal::open(&data, identity, wal::Options::default(), Unheard).unwrap();
     opened.wal.forbid_downgrade();
     drop(opened);
-    // If it started, it would run for ever.
+    // If it started, it would never exit.
     let mut command = Command::new("timeout");
     let command = command.arg("60").arg(old);
     let command = command.args(["node", "--config", "old/node-2.toml"]);
-    let ran = command.current_dir(&folder.0).output().unwrap();
+    let ran = command.current_dir(&directory.0).output().unwrap();
     let said = String::from_utf8(ran.stderr).unwrap();
     assert_eq!(ran.status.code(), Some(2), "{said}");
     assert!(said.contains("identity has format version 2"), "{said}");

@@ -1,6 +1,6 @@
-//! An algorithm from another crate (docs/own-algorithm.md): every command works for it, real nodes included.
-//! When its first argument is a command, this program carries it out. Otherwise it runs the tests, which
-//! start it as a command.
+//! An algorithm from another crate (docs/own-algorithm.md): every command works for it, including
+//! real nodes. If its first argument is a command, this program executes it. Otherwise it runs the
+//! tests, which start it as a command.
 #![allow(missing_docs)]
 
 mod primary_backup;
@@ -96,10 +96,10 @@ fn the_simulator_judges_its_properties() -> Result<(), Failed> {
 }
 
 fn real_nodes_run_it_and_the_report_ranks_it() -> Result<(), Failed> {
-    let folder = env::temp_dir().join(format!("xtask-own-{}", std::process::id()));
+    let directory = env::temp_dir().join(format!("xtask-own-{}", std::process::id()));
     let line = format!(
         "cluster --duration 1 --warmup 0.2 --clients 4 --check --seed 7 --json --out {}",
-        folder.display()
+        directory.display()
     );
     let text = command(&line)?;
     let json: serde_json::Value = serde_json::from_str(&text)?;
@@ -109,25 +109,25 @@ fn real_nodes_run_it_and_the_report_ranks_it() -> Result<(), Failed> {
         assert!(run["operations"].as_u64() > Some(0), "{run}");
         assert_eq!(run["check"]["ok"], true);
     }
-    let page = fs::read_to_string(folder.join("report.html"))?;
-    fs::remove_dir_all(&folder)?;
+    let page = fs::read_to_string(directory.join("report.html"))?;
+    fs::remove_dir_all(&directory)?;
     assert!(page.contains("primarybackup"));
     Ok(())
 }
 
 /// The clients only write, so no client misses anything before the end.
 fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
-    let folder = env::temp_dir().join(format!("xtask-forgets-{}", std::process::id()));
+    let directory = env::temp_dir().join(format!("xtask-forgets-{}", std::process::id()));
     let line = "cluster --algorithm primarybackup --duration 1500ms --warmup 0 --clients 2 --keys 20 \
                 --fault kill:leader@1s+100ms --out";
     let output = Command::new(env::current_exe()?)
         .args(line.split_whitespace())
-        .arg(&folder)
+        .arg(&directory)
         .env_remove("RUST_LOG")
         .env(FORGETFUL, "1")
         .output()?;
-    let report = fs::read_to_string(folder.join("report.json"))?;
-    fs::remove_dir_all(&folder)?;
+    let report = fs::read_to_string(directory.join("report.json"))?;
+    fs::remove_dir_all(&directory)?;
     let json: serde_json::Value = serde_json::from_str(&report)?;
     let check = &json["runs"][0]["check"];
     assert_eq!(output.status.code(), Some(1), "{check}");

@@ -71,7 +71,7 @@ fn the_dashboard_adds_up_the_groups_of_a_node() {
                 "{}: {expression}",
                 panel["title"]
             );
-            // What has ended is below zero, and has to be seen.
+            // The value is negative after expiry, which must still be visible.
             let is_remaining = expression.ends_with("- time()");
             let defaults = &panel["fieldConfig"]["defaults"];
             let begins = match is_remaining {

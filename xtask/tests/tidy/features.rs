@@ -11,13 +11,13 @@ fn libraries() -> impl Iterator<Item = String> {
 
 /// The source of a module that `file` declares.
 fn module(file: &Path, name: &str) -> String {
-    let folder = file.parent().expect("it is in a folder");
-    let folder = match file.file_stem().and_then(|stem| stem.to_str()) {
-        Some("lib" | "mod") | None => folder.to_owned(),
-        Some(stem) => folder.join(stem),
+    let directory = file.parent().expect("it is in a folder");
+    let directory = match file.file_stem().and_then(|stem| stem.to_str()) {
+        Some("lib" | "mod") | None => directory.to_owned(),
+        Some(stem) => directory.join(stem),
     };
-    let flat = fs::read_to_string(folder.join(format!("{name}.rs")));
-    let nested = || fs::read_to_string(folder.join(name).join("mod.rs"));
+    let flat = fs::read_to_string(directory.join(format!("{name}.rs")));
+    let nested = || fs::read_to_string(directory.join(name).join("mod.rs"));
     flat.or_else(|_| nested()).expect(name)
 }
 
@@ -68,7 +68,7 @@ fn methods_that_name(words: &str, source: &str) -> usize {
     methods
 }
 
-/// docs.rs leaves out what needs a feature, unless it is told otherwise.
+/// By default docs.rs omits feature-gated items.
 #[test]
 fn published_pages_show_every_feature() {
     for library in libraries() {

@@ -110,13 +110,13 @@ fn every_page_with_rust_samples_is_a_doc_test() {
 #[test]
 fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
     for member in members() {
-        let folder = root().join(&member);
-        let text = fs::read_to_string(folder.join("Cargo.toml")).expect(&member);
+        let directory = root().join(&member);
+        let text = fs::read_to_string(directory.join("Cargo.toml")).expect(&member);
         let manifest: toml::Table = text.parse().expect(&member);
         let named = manifest["package"].get("readme");
         let named = named.and_then(toml::Value::as_str);
         assert_eq!(named, Some("README.md"), "of {member}");
-        for line in prose(&folder.join("README.md")) {
+        for line in prose(&directory.join("README.md")) {
             let mut targets = line.split("](").skip(1);
             assert!(
                 targets.all(|target| target.starts_with("https://")),

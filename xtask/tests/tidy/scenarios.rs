@@ -39,11 +39,11 @@ fn case(name: &str) -> Option<String> {
 
 /// The scenario files of all crates.
 fn scenario_files() -> Vec<PathBuf> {
-    let folders = members()
+    let directories = members()
         .into_iter()
         .flat_map(|member| ["", "/replicated_log"].map(|sub| format!("{member}/testdata{sub}")));
-    folders
-        .filter_map(|folder| fs::read_dir(root().join(folder)).ok())
+    directories
+        .filter_map(|directory| fs::read_dir(root().join(directory)).ok())
         .flatten()
         .flatten()
         .map(|entry| entry.path())

@@ -34,22 +34,22 @@ pub(crate) fn protocols() -> Vec<String> {
         .collect()
 }
 
-/// Every Rust file below `folder`, in order.
-pub(crate) fn rust_files(folder: &Path) -> Vec<PathBuf> {
-    let mut files = files_below(folder);
+/// Every Rust file below `directory`, in order.
+pub(crate) fn rust_files(directory: &Path) -> Vec<PathBuf> {
+    let mut files = files_below(directory);
     files.retain(|path| path.extension().is_some_and(|extension| extension == "rs"));
     files
 }
 
-/// Every file below `folder`, in order.
-pub(crate) fn files_below(folder: &Path) -> Vec<PathBuf> {
+/// Every file below `directory`, in order.
+pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() && entry.file_name() != "target" {
-                folders.push(path);
+                directories.push(path);
             } else if path.is_file() {
                 found.push(path);
             }

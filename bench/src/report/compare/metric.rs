@@ -1,4 +1,4 @@
-//! What is compared: figures of whole runs, and of their seconds where the timeline has them.
+//! The compared metrics: figures of whole runs, and per-second figures where the timeline has them.
 
 use super::{CONFIDENCE, Group, SEED, Side};
 use crate::{
@@ -10,21 +10,22 @@ use crate::{
     statistics::{self, Estimate},
 };
 
-/// This share of all pairs is most of them.
+/// The fraction of all pairs that counts as most of them.
 const MOST: f64 = 0.75;
-/// Fewer seconds on either side give no interval: that of two seconds covers half of all cases.
+/// The minimum number of seconds on each side for an interval. One from two samples covers only
+/// half of all cases.
 const SECONDS: usize = 5;
 
 /// One figure of a run.
 pub(super) struct Metric {
     pub(super) name: &'static str,
-    /// Whether more of it is better.
+    /// Whether higher is better.
     pub(super) gain: bool,
     pub(super) of: fn(&Run) -> f64,
     by_second: Option<BySecond>,
     /// Single runs of the same system differ by less than this factor.
     large: f64,
-    /// A smaller difference is never large, whatever its factor.
+    /// A smaller absolute difference is never large, whatever its factor.
     least: f64,
 }
 
@@ -62,8 +63,9 @@ impl Metric {
         more > self.large * less && more - less > self.least
     }
 
-    /// Whether most pairs of a run before and one after differ so, and in the same direction. Where runs are now fast and
-    /// now slow by themselves, the medians alone may differ as much.
+    /// Whether most pairs of one run from each report differ by a large factor in the same
+    /// direction. If runs vary widely by themselves, the medians alone may differ that much by
+    /// chance.
     pub(super) fn is_mostly_large(&self, before: &[f64], after: &[f64], side: Side) -> bool {
         let pairs = before
             .iter()
@@ -127,7 +129,7 @@ pub(super) const METRICS: [Metric; 10] = [
     Metric::new("CPU/op", 2.0, |run| {
         figure(&run.per_operation, |cost| cost.cpu_us)
     }),
-    // In per cent of a core. On a machine with other work a second of idleness differs that much by itself.
+    // In percent of a core. On a busy machine, one second of idle CPU varies by that much.
     Metric {
         least: 1.0,
         ..Metric::new("idle CPU", 2.0, |run| {
@@ -149,8 +151,8 @@ fn time(us: u64) -> f64 {
     figure(&us, |us| *us as f64)
 }
 
-/// All outages of a run together, in milliseconds: infinite when service was still away at the end, `NaN` when a fault
-/// struck nothing.
+/// The sum of a run's outages in milliseconds: infinite if the last one did not end, `NaN` if a
+/// fault had no target.
 fn outage(run: &Run) -> f64 {
     run.faults.iter().map(FaultReport::away_ms).sum()
 }

@@ -12,8 +12,8 @@ use crate::{
     statistics::{self, Estimate, median},
 };
 
-/// A search stops within 6 % of the limit, and a try at full length that fails takes off another 5 %: the rates of two
-/// searches of one system differ by up to this factor, however steady it is.
+/// A search stops within 6% of the limit, and a failed full-length run takes off another 5%. Two
+/// searches of the same system can therefore differ by this factor, however steady it is.
 const RESOLUTION: f64 = 1.12;
 
 /// The algorithms for which the first report found a rate within the bound, and the second none.
@@ -47,7 +47,7 @@ pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
 pub(super) fn compare(first: &Report, second: &Report, comparison: &mut Comparison) {
     for (before, after) in pairs(first, second) {
         let Some(run) = common(first, second, before.algorithm) else {
-            // The runs say how the settings differ.
+            // The comparison of the runs already reports the differing settings.
             continue;
         };
         let bound = micros(before.bound_us as f64);
@@ -95,7 +95,8 @@ fn difference(what: &str, before: &Found<'_>, after: &Found<'_>) -> Option<Diffe
         ratio.interval = None;
     }
     let side = side_of(&ratio);
-    // A search that could not measure a rate may have ended too low, though below the next one that did not hold.
+    // A search that could not measure a rate may have stopped too low. Its true limit is still
+    // below the next rate that failed.
     let at_best = match side {
         Some(Side::Less) => (after.most_possible(), was.clone()),
         Some(Side::More) => (is.clone(), before.most_possible()),

@@ -9,11 +9,12 @@ use std::cmp::Ordering;
 
 /// The throughputs of single runs of the same system differ by less than this factor.
 pub(in crate::report) const THROUGHPUT_SCATTER: f64 = 1.25;
-/// The same of the 99th percentile, and of the share of operations that a fault prevents.
+/// The corresponding factor for the 99th percentile, and for the fraction of operations that a
+/// fault prevents.
 pub(in crate::report) const TAIL_SCATTER: f64 = 3.0;
-/// From so many repetitions on, their intervals show differences that are smaller.
+/// With this many repetitions, their intervals can show smaller differences.
 pub(in crate::report) const REPETITIONS: usize = 5;
-/// Up to this share of operations that were not carried out, open loops are ranked by their latency.
+/// Open loops are ranked by latency if at most this fraction of their operations failed.
 const LOST: f64 = 0.02;
 
 /// The figure by which a group is ranked.
@@ -36,7 +37,7 @@ impl By {
         }
     }
 
-    /// The median; less is better. What was not measured is not the best.
+    /// The median; lower is better. An unmeasured figure ranks last.
     fn figure(self, group: &Group<'_>) -> f64 {
         let median = statistics::median(&self.samples(group));
         median.map_or(f64::INFINITY, |median| match self {
@@ -54,7 +55,8 @@ impl By {
 }
 
 impl Group<'_> {
-    /// The throughput of an open loop is the rate that was asked for, where all was done: differences are noise then.
+    /// If an open loop completes everything, its throughput is the requested rate, and differences
+    /// are noise.
     fn ranked_by(&self) -> By {
         match self.first().mode {
             Loop::Closed => By::Throughput,
@@ -63,7 +65,7 @@ impl Group<'_> {
         }
     }
 
-    /// Its place in the order, which the first figure that differs decides.
+    /// The sort key, compared lexicographically.
     fn score(&self) -> [f64; 2] {
         match self.ranked_by() {
             By::Lost => [By::Lost.figure(self), By::P99.figure(self)],
@@ -71,7 +73,7 @@ impl Group<'_> {
         }
     }
 
-    /// Its rank, such as `#1`, and by what where that is not the throughput.
+    /// Its rank, such as `#1`, with the criterion unless that is throughput.
     pub(in crate::report) fn place(&self) -> Option<String> {
         let by = match self.ranked_by() {
             By::Throughput => "",
@@ -132,14 +134,14 @@ pub(super) fn order(a: &Group<'_>, b: &Group<'_>) -> Ordering {
     a[0].total_cmp(&b[0]).then(a[1].total_cmp(&b[1]))
 }
 
-/// The share of operations that were not carried out.
+/// The fraction of operations that did not complete.
 fn lost(run: &Run) -> f64 {
     let lost = run.failed + run.aborted + run.timeouts;
     lost as f64 / (run.operations + lost) as f64
 }
 
-/// Ranks all groups. A group is compared with the best one of the rank before it: if each were compared with all
-/// others, one could share its rank with two that do not share theirs.
+/// Ranks all groups. Each is compared only with the best group of the previous rank, because
+/// "within the noise" is not transitive.
 pub(super) fn rank(groups: &mut [Group<'_>]) {
     let may = |group: &Group<'_>| {
         let run = group.first();

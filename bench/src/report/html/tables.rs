@@ -24,7 +24,7 @@ pub(super) fn all(groups: &[Group<'_>]) -> Vec<Part> {
         part("What a closed loop would not have seen", omissions(groups)),
         part("Latency of all operations", percentiles(groups)),
         part("Cost of one operation, all nodes together", costs(groups)),
-        part("One commit beside its floor", floors(groups)),
+        part("One commit and its lower bound", floors(groups)),
     ]
 }
 

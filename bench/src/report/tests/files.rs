@@ -1,9 +1,9 @@
-//! The files of a report's folder.
+//! The files of a report's directory.
 
 use super::*;
 
 #[test]
-fn a_folder_is_written_and_read_back() {
+fn a_directory_is_written_and_read_back() {
     let dir = std::env::temp_dir().join(format!("bench-report-{}", std::process::id()));
     let report = report();
     report.write(&dir).unwrap();
@@ -122,7 +122,7 @@ fn a_line_that_was_edited_wrongly_is_named() {
 }
 
 #[test]
-fn a_folder_has_only_the_runs_of_its_last_report() {
+fn a_directory_has_only_the_runs_of_its_last_report() {
     let dir = std::env::temp_dir().join(format!("bench-again-{}", std::process::id()));
     let mut report = report();
     report.write(&dir).unwrap();

@@ -1,6 +1,7 @@
-//! Generator of the folders in `folders.tar.gz`. This is a test of the release that wrote them, kept as
-//! documentation. Put it into that release's `bench/tests`, run it with the variable `RELEASED` naming an
-//! empty folder, and pack the result with `tar --format=ustar --owner=0 --group=0 -czf folders.tar.gz *`.
+//! Generator of the directories in `folders.tar.gz`. This is a test of the release that wrote them,
+//! kept as documentation. Put it into that release's `bench/tests`, run it with the variable
+//! `RELEASED` naming an empty directory, and pack the result with
+//! `tar --format=ustar --owner=0 --group=0 -czf folders.tar.gz *`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -30,7 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const ANYWHERE: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// One group's folder: certificates, and a data folder for each node.
+/// One group's directory: certificates, and a data directory for each node.
 struct Group<A: Runnable> {
     dir: PathBuf,
     ca: ClusterCa,

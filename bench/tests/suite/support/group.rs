@@ -1,6 +1,6 @@
 //! A group of a replicated log on real nodes, whose members a test changes.
 
-use super::{ANYWHERE, CLUSTER, Folder, TIMEOUT, introduce, until, until_free};
+use super::{ANYWHERE, CLUSTER, TIMEOUT, TestDir, introduce, until, until_free};
 use consensus_core::{
     DiskId, Index, NodeId,
     contract::replicated_log::{LogRole, Member},
@@ -13,9 +13,9 @@ use net_quic::{
 use std::{collections::BTreeMap, net::SocketAddr};
 use tokio::time::timeout;
 
-/// A group, its clients, and the folder that all of it is in.
+/// A group, its clients, and the directory that all of it is in.
 pub(crate) struct Group<A: LogProtocol> {
-    pub(crate) folder: Folder,
+    pub(crate) directory: TestDir,
     pub(crate) ca: ClusterCa,
     pub(crate) options: A::Options,
     pub(crate) nodes: BTreeMap<u16, RunningNode<A>>,
@@ -33,13 +33,13 @@ pub(crate) fn leads<A: LogProtocol>(node: &RunningNode<A>) -> bool {
 impl<A: LogProtocol> Group<A> {
     /// Nodes 1 to 3, which found it.
     pub(crate) async fn of_three(name: &str, options: A::Options) -> Self {
-        let folder = Folder::new(&format!("{name}-{}", A::NAME));
+        let directory = TestDir::new(&format!("{name}-{}", A::NAME));
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let unknown: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
-            node::init(&folder.data(id), CLUSTER, NodeId(id)).unwrap();
-            let settings = settings::<A>(&ca, &folder, id, &options, &unknown);
+            node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
+            let settings = settings::<A>(&ca, &directory, id, &options, &unknown);
             nodes.insert(id, node::start(settings).await.unwrap());
         }
         let founders = introduce(nodes.values());
@@ -52,7 +52,7 @@ impl<A: LogProtocol> Group<A> {
         };
         let (clients, operator) = (connect(Role::Client), connect(Role::Operator));
         Self {
-            folder,
+            directory,
             ca,
             options,
             nodes,
@@ -63,13 +63,13 @@ impl<A: LogProtocol> Group<A> {
     }
 
     pub(crate) fn format(&self, id: u16) -> DiskId {
-        node::init(&self.folder.data(id), CLUSTER, NodeId(id)).unwrap()
+        node::init(&self.directory.data(id), CLUSTER, NodeId(id)).unwrap()
     }
 
-    /// Starts a node whose settings `change` differ from those of a founder.
+    /// Starts a node with an initial member's settings, modified by `change`.
     pub(crate) async fn start(&mut self, id: u16, change: impl FnOnce(&mut Settings<A>)) {
-        let (ca, folder) = (&self.ca, &self.folder);
-        let mut settings = settings::<A>(ca, folder, id, &self.options, &self.founders);
+        let (ca, directory) = (&self.ca, &self.directory);
+        let mut settings = settings::<A>(ca, directory, id, &self.options, &self.founders);
         change(&mut settings);
         self.nodes.insert(id, node::start(settings).await.unwrap());
     }
@@ -150,7 +150,7 @@ impl<A: LogProtocol> Group<A> {
         nodes.find(|node| leads(node)).map(RunningNode::id)
     }
 
-    /// A client whose program knows only the founders.
+    /// A client whose program knows only the initial members.
     pub(crate) fn client_of_founders(&self) -> Client {
         let identity = self.ca.issue(Role::Client).unwrap();
         Client::connect(self.founders.clone(), &identity, Limits::default(), None).unwrap()
@@ -172,14 +172,14 @@ async fn made(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<In
 
 fn settings<A: LogProtocol>(
     ca: &ClusterCa,
-    folder: &Folder,
+    directory: &TestDir,
     id: u16,
     options: &A::Options,
     members: &BTreeMap<NodeId, SocketAddr>,
 ) -> Settings<A> {
     let identity = ca.issue(Role::Node(NodeId(id))).unwrap();
     Settings {
-        durability: Durability::fsync(folder.data(id)),
+        durability: Durability::fsync(directory.data(id)),
         protocol: options.clone(),
         ..Settings::new(CLUSTER, NodeId(id), identity, members.clone())
     }

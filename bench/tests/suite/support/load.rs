@@ -56,8 +56,8 @@ impl Load {
                         .lock()
                         .unwrap()
                         .invoke(number, now(), operation.clone());
-                    // The session's time-out is longer than every change of members, so an error here is a
-                    // real one.
+                    // The session's timeout is longer than every change of members, so an error
+                    // here is a real one.
                     let result = session.call(kv::encode(&operation)).await.unwrap();
                     let outcome = kv::Outcome::decode(result).unwrap();
                     history.lock().unwrap().answer(asked, now(), outcome);

@@ -1,4 +1,4 @@
-//! What tests of real nodes share: folders, addresses, waiting, and calls that are repeated until they succeed.
+//! Helpers for tests with real nodes: directories, addresses, waiting, and calls with retries.
 
 #![allow(clippy::unwrap_used)]
 
@@ -30,10 +30,10 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A port that the system chooses.
 pub(crate) const ANYWHERE: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
-/// The folder of one test. It is deleted when the test ends.
-pub(crate) struct Folder(pub(crate) PathBuf);
+/// The directory of one test. It is deleted when the test ends.
+pub(crate) struct TestDir(pub(crate) PathBuf);
 
-impl Folder {
+impl TestDir {
     pub(crate) fn new(name: &str) -> Self {
         let name = format!("{name}-{}", std::process::id());
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -41,19 +41,19 @@ impl Folder {
         Self(path)
     }
 
-    /// The data folder of a node.
+    /// The data directory of a node.
     pub(crate) fn data(&self, node: u16) -> PathBuf {
         self.0.join(node.to_string())
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Waits until `holds`. A node says how it is when it is asked, and sends no event that a test could wait for.
+/// Polls until `holds`. Nodes emit no event that a test could wait for.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let waited = timeout(TIMEOUT, async {
         while !holds() {

@@ -62,9 +62,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     /// Applies the batch's timer changes, stretching the delays to fit the measured round trips.
     fn set_timers(&mut self, now: Time) {
-        if self.effects.has_timers() && self.stretch.is_due(now) {
+        if self.effects.has_timers() && self.timeout_scaler.is_due(now) {
             let measured = self.outbound.transport.round_trips();
-            if let Some(too_short) = self.stretch.measure(now, &measured) {
+            if let Some(too_short) = self.timeout_scaler.measure(now, &measured) {
                 tracing::warn!("{too_short}");
             }
         }
@@ -73,18 +73,18 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 self.timers.cancel(timer);
                 continue;
             };
-            let drawn = self.dice.span(&range);
+            let drawn = self.timer_rng.span(&range);
             let wait = match A::is_stretched(timer) {
                 // The periodic check of a quiesced group is not a timeout, so neither the links nor
                 // an operator's settings scale it.
                 _ if range == rest::CHECK => drawn,
-                true => self.stretch.of(drawn),
-                false => self.stretch.of_period(drawn),
+                true => self.timeout_scaler.of(drawn),
+                false => self.timeout_scaler.of_period(drawn),
             };
             self.timers.set(timer, now + wait);
         }
         let is_awake = self.protocol.is_awake();
-        self.stretch.set_awake(is_awake);
+        self.timeout_scaler.set_awake(is_awake);
         self.counters.set_resting(!is_awake);
     }
 
@@ -114,7 +114,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         append.forced = forced;
         if forced {
             self.counters.forced_writes.add(1);
-            self.records.under_way.push_back((last, now));
+            self.records.in_flight.push_back((last, now));
         }
         self.records.append(append);
         self.counters.record_bytes.set(self.records.bytes);

@@ -1,8 +1,8 @@
-//! Groups on one disk, which the test plays.
+//! Several groups on one mock disk.
 
 use super::*;
 
-/// Keeps what it is given, and reports nothing by itself.
+/// Stores appends, and never reports them by itself.
 #[derive(Clone, Default)]
 struct Slow(Arc<Mutex<Vec<Append>>>);
 
@@ -46,7 +46,7 @@ fn each_group_hears_of_its_own_records_and_waits_for_no_other() {
     completion.durable(GroupId(1), Lsn(2));
     completion.durable(GroupId(2), Lsn(9));
     drop((one, two));
-    // The group may have another replica now, and numbers go on.
+    // The group may get another replica now, whose LSNs continue.
     let (_again, reports) = disk.group(GroupId(1));
     assert_eq!(reports.durable(), Lsn::ZERO);
 }
@@ -67,7 +67,7 @@ fn a_failure_stops_every_group_those_that_come_later_too() {
     assert!(ones.failure().is_some() && ones.is_full());
     let (_two, twos) = disk.group(GroupId(2));
     assert!(twos.failure().is_some() && twos.is_full());
-    // Nothing is waited for that will never be written.
+    // The drop does not wait for records that will never be written.
     drop(one);
 }
 
@@ -84,7 +84,7 @@ fn what_a_full_disk_has_not_written_is_known() {
     completion.full(true);
     drop((one, two));
     assert!(!disk.is_written(GroupId(1)) && disk.is_written(GroupId(2)));
-    // There is room again.
+    // The disk has space again.
     completion.full(false);
     let (mut one, _ones) = disk.group(GroupId(1));
     one.append(of(1, 2, 100));
@@ -93,7 +93,7 @@ fn what_a_full_disk_has_not_written_is_known() {
     assert!(disk.is_written(GroupId(1)));
 }
 
-/// Nothing else would ever say so of a group that has no replica any more.
+/// Nothing else would report this for a group without a replica.
 #[test]
 fn what_a_full_disk_writes_after_the_end_of_a_replica_is_known() {
     let reports = SharedReports::default();
@@ -117,14 +117,15 @@ fn what_a_full_disk_writes_after_the_end_of_a_replica_is_known() {
     assert!(disk.is_written(GroupId(1)) && disk.is_written(GroupId(2)));
 }
 
-/// It has read nothing while too much of all groups waited, and nothing else would wake it.
+/// The group stopped reading while the shared backlog was too large, and nothing else would wake
+/// it.
 #[test]
 fn a_group_without_records_goes_on_when_less_waits() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(Slow::default(), reports);
     let ((mut one, _ones), (two, twos)) = (disk.group(GroupId(1)), disk.group(GroupId(2)));
-    // Without the memory that so many bytes take.
+    // Fake the backlog instead of allocating it.
     disk.common.waiting.fetch_add(WAITING_MAX, SeqCst);
     one.append(of(1, 1, 100));
     assert!(two.backlog() > WAITING_MAX);

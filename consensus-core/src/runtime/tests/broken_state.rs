@@ -87,10 +87,7 @@ async fn half_a_command_is_not_kept(placement: Placement) {
     let error = node.wait().await.expect_err("the state is not what it was");
     assert!(matches!(error, NodeError::Apply { .. }), "{error}");
     let text = error.to_string();
-    assert!(
-        text.contains("if that is a lack of room or a failing disk"),
-        "{text}"
-    );
+    assert!(text.contains("if that is a full or failing disk"), "{text}");
     assert_eq!(keeper.0.load(SeqCst), 0);
 }
 

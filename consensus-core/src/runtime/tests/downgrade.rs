@@ -22,9 +22,9 @@ impl Service<Toy> for Database {
     fn event(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {}
 }
 
-struct Folder(Arc<AtomicBool>);
+struct MarkedDisk(Arc<AtomicBool>);
 
-impl Disk for Folder {
+impl Disk for MarkedDisk {
     fn append(&mut self, _: Append) {}
     fn release(&mut self, _: GroupId, _: Lsn) {}
     fn backlog(&self) -> usize {
@@ -36,12 +36,12 @@ impl Disk for Folder {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_folder_of_a_service_that_forbids_it_is_closed_to_the_first_release() {
+async fn the_disk_is_closed_to_the_first_release_only_if_the_service_forbids_downgrade() {
     for forbids in [true, false] {
         let parts = crate::runtime::parts::<Toy>(1, &Door::default(), &Options::default());
         let mut parts = parts.into_iter().next().expect("one node");
         let is_closed = Arc::<AtomicBool>::default();
-        parts.disk = Box::new(Folder(Arc::clone(&is_closed)));
+        parts.disk = Box::new(MarkedDisk(Arc::clone(&is_closed)));
         let node = start_with(parts, Box::new(Database { forbids }), None).expect("starts");
         assert_eq!(is_closed.load(SeqCst), forbids);
         drop(node);

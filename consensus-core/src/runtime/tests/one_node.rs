@@ -1,4 +1,4 @@
-//! One node, whose disk and peers the test plays.
+//! One node with a mock disk and mock peers.
 
 use super::*;
 
@@ -40,11 +40,11 @@ impl Disk for ManualDisk {
     }
 }
 
-/// What a node sends, and to which nodes.
+/// Records the messages that a node sends.
 #[derive(Clone, Default)]
 struct Sent {
     messages: Arc<Mutex<Vec<(NodeId, Message)>>>,
-    /// Woken by every flush, where a task carries what is sent.
+    /// Notified by every flush, if a separate task sends the messages.
     carrier: Option<Arc<Notify>>,
 }
 
@@ -100,7 +100,7 @@ fn bench(options: Options) -> Bench {
     run(parts(Vec::new(), options))
 }
 
-/// With a task that carries what is sent once it is notified.
+/// A node whose messages are sent by a separate task, once `carrier` is notified.
 fn carried(carrier: &Arc<Notify>, options: Options) -> Bench {
     let (mut parts, disk, mut sent) = parts(Vec::new(), options);
     sent.carrier = Some(Arc::clone(carrier));
@@ -119,7 +119,7 @@ fn run((parts, disk, sent): (NodeParts<Toy, Sent>, Manual, Sent)) -> Bench {
     }
 }
 
-/// Lets the node handle everything that has come.
+/// Lets the node handle all pending inputs.
 async fn settle() {
     for _ in 0..10 {
         tokio::task::yield_now().await;
@@ -149,7 +149,7 @@ async fn a_held_message_leaves_when_its_record_is_on_disk() {
     assert_eq!(bench.sent.take(), vec![expected]);
 }
 
-/// To wake its thread takes longer than a short command. Operators see how long the sync took all the same.
+/// Waking the node's thread takes longer than a short command. The sync duration is still reported.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_waits_for_others_hears_of_its_own_sync_with_their_answer() {
     let bench = bench(Options::default());
@@ -205,10 +205,10 @@ async fn an_answer_leaves_before_messages_that_nobody_waits_for() {
     settle().await;
     bench.completion.durable(GroupId(0), Lsn(2));
     settle().await;
-    // What was flushed so far.
+    // Consume the notification of the earlier flushes.
     carrier.notified().await;
     let answered = tokio::spawn(first);
-    // The answer to the one call, and the moment to ask again for the other, in one batch.
+    // One batch gets both the response to one call and the retry timer of the other.
     let number = 1 << 48 | 1 << 32 | 1;
     receive(bench.node.inbox(), Message::Stored { number }).await;
     tokio::time::advance(Duration::from_millis(50)).await;
@@ -325,7 +325,7 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_leaves() {
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_refuses_calls_until_there_is_room() {
     let bench = bench(Options::default());
-    // Nothing else would wake the node to say so.
+    // Let the node go idle, so that only the disk's report can wake it.
     tokio::time::sleep(Duration::from_secs(1)).await;
     bench.completion.full(true);
     settle().await;
@@ -347,12 +347,12 @@ async fn a_full_disk_refuses_calls_until_there_is_room() {
     assert_eq!(reply.await, Answer::Done(body("a")));
 }
 
-/// Otherwise no other node would lead the group, and all would wait for room on this disk.
+/// Otherwise no other node could take over, and the group would wait for space on this disk.
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
     for options in [Options::default(), apart()] {
         let bench = bench(options);
-        // What has not been written waits, perhaps for long.
+        // A large backlog of unwritten records.
         bench.disk.set_backlog(1 << 40);
         bench.completion.full(true);
         let read = call(&bench.node, "busy").await;
@@ -365,7 +365,8 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
     }
 }
 
-/// Otherwise an overloaded leader could not hand over to a stronger machine, or before it stops.
+/// Otherwise an overloaded leader could not transfer leadership to a stronger machine, or before it
+/// stops.
 #[tokio::test(start_paused = true)]
 async fn an_operators_request_passes_where_calls_are_refused_as_busy() {
     for options in [Options::default(), apart()] {
@@ -384,7 +385,7 @@ async fn an_operators_request_passes_where_calls_are_refused_as_busy() {
     }
 }
 
-/// Of all that waits, an operator's request is among the first.
+/// An operator's request overtakes most queued calls.
 #[tokio::test(start_paused = true)]
 async fn an_operators_request_waits_for_few_calls() {
     let bench = bench(Options {
@@ -473,7 +474,7 @@ async fn status_is_read_while_the_disk_hangs() {
     assert_eq!(status.leader, Some(NodeId(1)));
 }
 
-/// On a host, each client that has named the group is woken for it.
+/// On a host, each report wakes every client that uses the group.
 #[tokio::test(start_paused = true)]
 async fn a_leader_is_reported_when_it_changes_and_not_with_each_status() {
     let bench = bench(Options::default());

@@ -11,7 +11,7 @@ use alloc::string::String;
 use std::sync::OnceLock;
 use tokio::sync::watch;
 
-/// Learns its group and its snapshot in one batch, as a node does that starts.
+/// Learns its membership and its snapshot in one batch, like a starting node.
 struct Starts;
 
 impl Service<Toy> for Starts {
@@ -49,7 +49,7 @@ impl SnapshotKeeper for Keeper {
     fn rests_on(&self, _: SnapshotId) {}
 }
 
-/// Until then it takes its peers for the founders, and they drop what it sends.
+/// Until then the transport treats its peers as the initial members, and they drop its messages.
 #[tokio::test(start_paused = true)]
 async fn the_network_knows_the_members_before_a_state_is_restored() {
     let options = Options::default();

@@ -16,10 +16,10 @@ use crate::{
 use std::sync::mpsc;
 use tokio::sync::watch;
 
-/// Longer than anything here takes: a test that reaches it has failed.
+/// A generous timeout that only a failing test reaches.
 const LONG: Duration = Duration::from_secs(20);
 
-/// As two nodes in a process on a machine with two processors.
+/// Like two nodes in one process on a machine with two CPUs.
 #[expect(
     clippy::await_holding_lock,
     reason = "the services must block meanwhile"
@@ -45,7 +45,7 @@ async fn services_that_block_leave_a_thread_to_other_tasks() {
     }
 }
 
-/// Answers a call, and then works until the caller has the answer.
+/// Responds to a call, and then stays busy until the caller has the response.
 struct Slow {
     channel: Arc<ServiceChannel<Toy>>,
     received: mpsc::Receiver<()>,
@@ -96,7 +96,8 @@ async fn a_caller_has_its_answer_while_the_next_command_takes_long() {
     );
     tokio::spawn(async move {
         let reply = handle.call(ClientId(1), Sequence(1), body("a"));
-        // Tokio keeps the task that was woken last for the same thread: first the service, and then this one.
+        // Tokio runs the last woken task next on the same thread (the LIFO slot): first the
+        // service, then this task.
         tokio::spawn(applier::run(runner, channel, options.events_waiting));
         reply.await;
         receive.send(())
@@ -104,7 +105,7 @@ async fn a_caller_has_its_answer_while_the_next_command_takes_long() {
     assert_eq!(outcome.recv(), Ok(Ok(())));
 }
 
-/// To wake a thread takes longer than a short command.
+/// Waking a thread takes longer than a short command.
 #[test]
 fn a_service_is_not_woken_for_what_can_wait_unless_its_node_reads_no_more() {
     let limit = 2;

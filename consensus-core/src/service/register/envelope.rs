@@ -128,7 +128,7 @@ impl Envelope {
 
     /// Whether `chosen` is the write of `call`. Also compares the value, because some clients use
     /// the same identity for all their calls.
-    pub(super) fn carries_out(chosen: &Bytes, (call, own): (Identity, &Bytes)) -> bool {
+    pub(super) fn executes(chosen: &Bytes, (call, own): (Identity, &Bytes)) -> bool {
         Self::open(chosen).is_some_and(|envelope| {
             let Self::Write { value, .. } = &envelope;
             envelope.names(call) && value == own

@@ -22,7 +22,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn apply<P: Protocol<Request = Request>>(&mut self, run: &Run, out: &mut Outbox<P>) {
         assert!(
             run.first() == self.applied.next(),
-            "law 1: {run:?} is told after {}",
+            "state machine safety: {run:?} is delivered after {}",
             self.applied
         );
         let mut index = run.first();
@@ -36,7 +36,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             if self.failure.is_some() {
                 return;
             }
-            self.stir(out);
+            self.churn_membership(out);
             index = index.next();
         }
         self.end_batch();
@@ -67,7 +67,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     #[inline]
-    pub(super) fn stir<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
+    pub(super) fn churn_membership<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
         let unrest = self.limits.unrest;
         if unrest.every > 0 && self.leader == Some(self.node) {
             let token = self.token();

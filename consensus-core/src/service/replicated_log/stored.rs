@@ -76,8 +76,8 @@ impl Stored {
             }
             Ok(last)
         };
-        let last =
-            read().map_err(|_: crate::DecodeError| "the snapshot does not say how far it is")?;
+        let last = read()
+            .map_err(|_: crate::DecodeError| "the snapshot does not record its applied index")?;
         Ok((last, stored))
     }
 }

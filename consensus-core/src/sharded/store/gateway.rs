@@ -21,7 +21,7 @@ use crate::{
     contract::atomic_commit::Transaction,
     kv::encode,
     service::{Answer, Call, CallId, Refusal, is_too_much},
-    sharded::{Request, route::travel},
+    sharded::{Request, route::transfer_time},
     sorted::SortedMap,
 };
 use alloc::{
@@ -414,10 +414,10 @@ impl Gateway {
         let travels = match (&pending.task, pending.unanswered) {
             // For a scan it is the reply that is large, and every resend triggers one.
             (Task::Scan(_, Ask::Scan { bytes, .. }), copies) => {
-                travel(*bytes as usize) * (1 << copies.min(3))
+                transfer_time(*bytes as usize) * (1 << copies.min(3))
             }
             (_, 0) => Duration::ZERO,
-            (_, copies) => travel(longest) * (1 << copies.min(3)),
+            (_, copies) => transfer_time(longest) * (1 << copies.min(3)),
         };
         self.schedule(number, now + AGAIN * (1 << doubled) + travels.min(left));
     }

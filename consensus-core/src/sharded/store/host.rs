@@ -22,26 +22,26 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use calls::{Calls, caller};
 
-/// A question, and the machine that has asked.
+/// The sender and the ID of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) machine: NodeId,
     pub(super) id: u64,
 }
 
-/// A question for values.
+/// A pending read.
 #[derive(Debug)]
 struct Read {
-    asker: Asker,
+    requester: Requester,
     keys: Vec<Bytes>,
-    /// What this transaction has found, rather than what is there now.
+    /// If set, return the values that this transaction read, instead of the current ones.
     seen_by: Option<Transaction>,
 }
 
-/// A question for the next keys of a cut.
+/// A pending request for the next page of a cut.
 #[derive(Debug)]
 struct PageRequest {
-    asker: Asker,
+    requester: Requester,
     cut: Transaction,
     after: Option<Bytes>,
     bytes: usize,
@@ -50,13 +50,13 @@ struct PageRequest {
 /// A transaction that this shard coordinates.
 #[derive(Debug)]
 struct Begun {
-    asker: Asker,
+    requester: Requester,
     client: ClientId,
     sequence: Sequence,
     age: u64,
     transaction: Option<Transaction>,
-    /// The call was refused, and this transaction records that. A repeat, which may be under way from another
-    /// machine, must not be carried out after the client has the answer.
+    /// The call was rejected, and this transaction records the rejection. Otherwise a retry in
+    /// flight from another machine could be executed after the client was told that it failed.
     refused: Option<Bytes>,
     answered: bool,
 }
@@ -68,15 +68,15 @@ pub(super) struct Hosted {
     pub(super) run: Boot,
     store: Store,
     read_bytes_max: usize,
-    /// None once everything is restored. Until then, transactions wait here.
-    waiting: Option<Vec<(Asker, Ask)>>,
+    /// Transactions that wait for recovery to finish. `None` once it has.
+    waiting: Option<Vec<(Requester, Ask)>>,
     reads: BTreeMap<Token, Read>,
     scans: SortedMap<Token, PageRequest>,
-    /// The shard's members, and the questions for them.
+    /// The shard's membership, and below, the pending requests for it.
     pub(super) members: Option<Group>,
-    surveys: SortedMap<Token, Asker>,
+    membership_reads: SortedMap<Token, Requester>,
     begun: BTreeMap<Token, Begun>,
-    /// The tokens of those, by transaction and by the client that waits.
+    /// Indexes into `begun`, by transaction and by waiting client.
     names: BTreeMap<Transaction, Token>,
     clients: BTreeMap<ClientId, Token>,
     calls: SortedMap<(NodeId, u64), Calls>,
@@ -85,7 +85,7 @@ pub(super) struct Hosted {
 }
 
 impl Hosted {
-    /// Begins with an empty store. The events of the new run restore it.
+    /// Starts with an empty store, which the new run's events restore.
     pub(super) fn new(
         shard: NodeId,
         shards: u16,
@@ -103,7 +103,7 @@ impl Hosted {
             reads: BTreeMap::new(),
             scans: SortedMap::new(),
             members: None,
-            surveys: SortedMap::new(),
+            membership_reads: SortedMap::new(),
             begun: BTreeMap::new(),
             names: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -111,7 +111,7 @@ impl Hosted {
             tokens: 0,
             retakes: true,
         };
-        // Answered behind everything that the run restores.
+        // The reply follows all recovery events, and so marks the end of recovery.
         new.prove(requests);
         new
     }
@@ -124,7 +124,7 @@ impl Hosted {
             self.store.free_readers();
         }
         if fault == Some(PlantedBug::CutDoesNotWait) {
-            self.store.cut_at_once();
+            self.store.cut_immediately();
         }
         self
     }
@@ -142,52 +142,54 @@ impl Hosted {
         });
     }
 
-    fn reply(&self, asker: Asker, reply: &Reply, requests: &mut Vec<Request>) {
+    fn reply(&self, requester: Requester, reply: &Reply, requests: &mut Vec<Request>) {
         requests.push(Request::Answer {
-            to: asker.machine,
+            to: requester.machine,
             shard: self.shard,
-            id: asker.id,
+            id: requester.id,
             body: kv::encode(reply),
         });
     }
 
-    /// Asks for a proof that this machine still leads, which comes behind all events before it.
+    /// Requests confirmation that this machine still leads. The confirmation is delivered after all
+    /// earlier events.
     fn prove(&mut self, requests: &mut Vec<Request>) -> Token {
         let token = self.token();
         self.request(atomic_commit::Request::ListInDoubt { token }, requests);
         token
     }
 
-    /// Called before each question and each event.
+    /// Advances the store's clock. Call this before each request and each event.
     pub(super) fn pass(&mut self, now: Time, requests: &mut Vec<Request>) {
         let mut votes = Votes::new();
         self.store.pass(now, &mut votes);
         self.vote(votes, requests);
     }
 
-    pub(super) fn asked(&mut self, asker: Asker, body: Bytes, requests: &mut Vec<Request>) {
+    pub(super) fn asked(&mut self, requester: Requester, body: Bytes, requests: &mut Vec<Request>) {
         match Ask::decode(body) {
             Ok(ask) if self.is_misrouted(&ask) => {
                 let reason = Bytes::from_static(refusal::WRONG_SHARD);
-                self.reply(asker, &Reply::Refused { reason }, requests);
+                self.reply(requester, &Reply::Refused { reason }, requests);
             }
-            Ok(Ask::Read { keys }) => self.look_up(asker, keys, None, requests),
+            Ok(Ask::Read { keys }) => self.look_up(requester, keys, None, requests),
             Ok(Ask::Seen { transaction, keys }) => {
-                self.look_up(asker, keys, Some(transaction), requests);
+                self.look_up(requester, keys, Some(transaction), requests);
             }
             Ok(Ask::Scan { cut, after, bytes }) => {
                 let bytes = self.read_bytes_max.min(bytes as usize);
                 let scan = PageRequest {
-                    asker,
+                    requester,
                     cut,
                     after,
                     bytes,
                 };
-                // The next leader does not hold the shard for a cut of this one, and may have let others write too early.
+                // Confirm leadership first. A new leader does not hold the shard for this cut, and
+                // may have allowed writes too early.
                 let token = self.prove(requests);
                 self.scans.insert(token, scan);
             }
-            Ok(Ask::Members {}) => self.survey(asker, requests),
+            Ok(Ask::Members {}) => self.read_membership(requester, requests),
             Ok(Ask::Change { since, change }) => {
                 let (shard, change) = (self.shard, Box::new(change));
                 requests.push(Request::ChangeMembers {
@@ -195,13 +197,13 @@ impl Hosted {
                     since,
                     change,
                 });
-                self.survey(asker, requests);
+                self.read_membership(requester, requests);
             }
             Ok(ask) => match &mut self.waiting {
-                Some(waiting) => waiting.push((asker, ask)),
-                None => self.coordinate(asker, ask, requests),
+                Some(waiting) => waiting.push((requester, ask)),
+                None => self.coordinate(requester, ask, requests),
             },
-            // No machine of this version sends it.
+            // No machine of this version sends an undecodable request.
             Err(_) => {}
         }
     }
@@ -230,27 +232,28 @@ impl Hosted {
 
     fn look_up(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         keys: Vec<Bytes>,
         seen_by: Option<Transaction>,
         requests: &mut Vec<Request>,
     ) {
         let token = self.prove(requests);
         let read = Read {
-            asker,
+            requester,
             keys,
             seen_by,
         };
         self.reads.insert(token, read);
     }
 
-    /// Waits for the same proof as a read: a deposed leader would show members that have been changed since.
-    fn survey(&mut self, asker: Asker, requests: &mut Vec<Request>) {
+    /// Confirms leadership first, like a read, because a deposed leader could report a stale
+    /// membership.
+    fn read_membership(&mut self, requester: Requester, requests: &mut Vec<Request>) {
         let token = self.prove(requests);
-        self.surveys.insert(token, asker);
+        self.membership_reads.insert(token, requester);
     }
 
-    fn coordinate(&mut self, asker: Asker, ask: Ask, requests: &mut Vec<Request>) {
+    fn coordinate(&mut self, requester: Requester, ask: Ask, requests: &mut Vec<Request>) {
         let Ask::Transact {
             origin,
             call,
@@ -262,24 +265,24 @@ impl Hosted {
         else {
             return;
         };
-        let calls = self.calls.entry((asker.machine, origin)).or_default();
-        if !calls.admit(call, asker.id) {
+        let calls = self.calls.entry((requester.machine, origin)).or_default();
+        if !calls.admit(call, requester.id) {
             return;
         }
-        let (client, sequence) = caller((asker.machine, origin), call, (client, sequence));
+        let (client, sequence) = caller((requester.machine, origin), call, (client, sequence));
         let named = client != ClientId(0);
         let begun = self.clients.get(&client);
         if let Some(begun) = begun.and_then(|token| self.begun.get_mut(token)) {
-            // The same call again: its outcome answers the newest question.
+            // A retry of the pending call: send the outcome to the newest request.
             if begun.sequence == sequence {
-                begun.asker = asker;
+                begun.requester = requester;
                 return;
             }
-            return self.reply(asker, &Reply::Conflict {}, requests);
+            return self.reply(requester, &Reply::Conflict {}, requests);
         }
         if named {
             let reply = match self.store.last_call(client) {
-                // Begun by an older run, and in doubt.
+                // An earlier run started a call of this client, which is still in doubt.
                 _ if self.store.is_calling(client) => Some(Reply::Conflict {}),
                 Some((last, (transaction, refused))) if *last == sequence => {
                     Some(result(*transaction, refused.as_ref()))
@@ -290,7 +293,7 @@ impl Hosted {
                 _ => None,
             };
             if let Some(reply) = reply {
-                return self.reply(asker, &reply, requests);
+                return self.reply(requester, &reply, requests);
             }
         }
         let mut parts: SortedMap<NodeId, Vec<Step>> = SortedMap::new();
@@ -313,7 +316,7 @@ impl Hosted {
         });
         let work = work.collect();
         let begun = Begun {
-            asker,
+            requester,
             client,
             sequence,
             age,
@@ -333,7 +336,7 @@ impl Hosted {
         self.request(atomic_commit::Request::Begin { token, work }, requests);
     }
 
-    /// A transaction was refused: records that, before its client gets the answer.
+    /// Records a transaction's rejection in the log before the client learns of it.
     fn refuse(&mut self, token: Token, reason: Bytes, requests: &mut Vec<Request>) {
         let Some(begun) = self.forget(token) else {
             return;
@@ -353,18 +356,18 @@ impl Hosted {
         self.begin(begun, work, requests);
     }
 
-    /// Answers the machine that has asked for a transaction, once.
+    /// Replies to the machine that requested a transaction, at most once.
     fn answer(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
         let Some(begun) = self.begun.get_mut(&token).filter(|begun| !begun.answered) else {
             return;
         };
         begun.answered = true;
-        let asker = begun.asker;
+        let requester = begun.requester;
         self.clients.remove(&begun.client);
-        self.reply(asker, reply, requests);
+        self.reply(requester, reply, requests);
     }
 
-    /// Answers if that is yet to be done, and forgets the transaction.
+    /// Replies unless that was already done, and forgets the transaction.
     fn end(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
         self.answer(token, reply, requests);
         self.forget(token);
@@ -384,7 +387,7 @@ impl Hosted {
         }
     }
 
-    /// The store has carried an outcome out.
+    /// Reports that the store has applied an outcome.
     fn done(&mut self, transaction: Transaction, votes: Votes, requests: &mut Vec<Request>) {
         let kept = Kept::Log;
         self.request(atomic_commit::Request::Done { transaction, kept }, requests);
@@ -463,10 +466,11 @@ impl Hosted {
         }
     }
 
-    /// The coordinator's own shard has applied a commit, so the decision is in the log: its client needs no
-    /// further proof. A transaction within one shard is answered here, one round of the group after it began.
+    /// Replies once the coordinating shard has applied a commit. The decision is then committed in
+    /// its log, so no leadership confirmation is needed. A single-shard transaction completes here,
+    /// after one replication round.
     fn committed(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
-        // No other shard's transaction has a name here.
+        // `names` contains only the transactions that this shard coordinates.
         let token = self.names.get(&transaction).copied();
         if let Some((token, begun)) = token.and_then(|token| Some((token, self.begun.get(&token)?)))
         {
@@ -475,7 +479,8 @@ impl Hosted {
         }
     }
 
-    /// This machine has led since the request with this token, and has seen everything committed before.
+    /// Serves the request that waited for `token`. This machine is confirmed to have led when it
+    /// made that request, and has seen all earlier commits.
     fn proved(&mut self, token: Token, requests: &mut Vec<Request>) {
         if let Some(read) = self.reads.remove(&token) {
             let seen = |transaction| Some((self.store.seen(transaction, &read.keys)?, false));
@@ -485,13 +490,13 @@ impl Hosted {
             };
             let found = |(items, locked)| found(items, locked, self.read_bytes_max);
             let reply = items.map_or(Reply::Conflict {}, found);
-            return self.reply(read.asker, &reply, requests);
+            return self.reply(read.requester, &reply, requests);
         }
         if let Some(scan) = self.scans.remove(&token) {
             let items = self.store.scan(scan.cut, scan.after, scan.bytes);
-            return self.reply(scan.asker, &page(items, self.read_bytes_max), requests);
+            return self.reply(scan.requester, &page(items, self.read_bytes_max), requests);
         }
-        if let Some(asker) = self.surveys.remove(&token) {
+        if let Some(requester) = self.membership_reads.remove(&token) {
             if let Some(Group {
                 index,
                 members,
@@ -500,7 +505,7 @@ impl Hosted {
             {
                 let shard = self.shard;
                 self.reply(
-                    asker,
+                    requester,
                     &Reply::Members {
                         shard,
                         index,
@@ -511,13 +516,13 @@ impl Hosted {
             }
             return;
         }
-        for (asker, ask) in self.waiting.take().into_iter().flatten() {
-            self.coordinate(asker, ask, requests);
+        for (requester, ask) in self.waiting.take().into_iter().flatten() {
+            self.coordinate(requester, ask, requests);
         }
     }
 }
 
-/// The answer to a question for values, which has `most` bytes at most.
+/// Builds the reply to a read, or rejects it if it exceeds `most` bytes.
 fn found(items: Vec<Item>, locked: bool, most: usize) -> Reply {
     match items.iter().map(|item| item.bytes(&[])).sum::<usize>() > most {
         true => Reply::Refused {
@@ -527,7 +532,8 @@ fn found(items: Vec<Item>, locked: bool, most: usize) -> Reply {
     }
 }
 
-/// The answer to a scan. Its only key may come on top of the longest value: a message has room for a seventh more than `most`.
+/// Builds the reply to a scan. A single item may exceed `most` by the length of its key, because a
+/// message has room for a seventh more.
 fn page(items: Option<Vec<(Bytes, Item)>>, most: usize) -> Reply {
     let reason = match items {
         Some(items)
@@ -544,7 +550,7 @@ fn page(items: Option<Vec<(Bytes, Item)>>, most: usize) -> Reply {
     Reply::Refused { reason }
 }
 
-/// The answer to a call whose result is in the log.
+/// The reply to a call whose result is in the log.
 fn result(transaction: Transaction, refused: Option<&Bytes>) -> Reply {
     match refused {
         Some(reason) => Reply::Refused {
@@ -554,7 +560,8 @@ fn result(transaction: Transaction, refused: Option<&Bytes>) -> Reply {
     }
 }
 
-/// Only a refusal of the store itself is final.
+/// The reply to an aborted transaction. Only a rejection by the store is final; other aborts are
+/// retried.
 fn refused(reason: AbortReason) -> Reply {
     match reason {
         AbortReason::VotedNo { reason, .. } if refusal::FINAL.contains(&&*reason) => {

@@ -1,8 +1,9 @@
-//! The members of all shards as one group: an operator changes them together.
+//! Presents the memberships of all shards as one, which an operator changes as a whole.
 //!
-//! The machine that is asked carries a change out. It first learns the members of every shard concerned, so that one that makes
-//! no sense is refused before any has made it. Then it asks each shard to change *those* members: a question that comes late
-//! finds others, and does nothing. Shards that show the change already are left alone, so a request can be repeated.
+//! The machine that receives the change drives it. It first reads the membership of every affected
+//! shard, so that an invalid change is rejected before any shard applies it. It then sends each
+//! shard the change, conditional on the membership that it read, so a delayed request has no
+//! effect. Shards that already reflect the change are skipped, so the operator can retry.
 
 use super::{
     ask::{Ask, Reply},
@@ -19,17 +20,17 @@ use crate::{
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Stands for a machine's disk while shards name two. One of them is lost, and this machine cannot tell which before it has
-/// caught up.
+/// A placeholder for a machine's disk ID while shards list two different ones. One of those disks
+/// is lost, and this machine cannot tell which until it has caught up.
 const NO_DISK: DiskId = DiskId(u128::MAX);
 
-/// How far one shard has come with a change.
+/// One shard's progress in a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Unseen,
-    /// The members in this entry lack it.
+    /// The membership at this index lacks the change.
     Due(Index),
-    /// The members in this entry show it.
+    /// The membership at this index reflects the change.
     Done(Index),
 }
 
@@ -38,9 +39,9 @@ struct Changing {
     id: CallId,
     change: MemberChange,
     shards: SortedMap<NodeId, Stage>,
-    /// Answers to earlier questions may show members of long ago.
-    first_question: u64,
-    /// When shards are asked again.
+    /// Replies to requests up to this ID predate the change, and may be stale.
+    first_request: u64,
+    /// When the requests are resent.
     next: Time,
 }
 
@@ -49,7 +50,7 @@ pub(super) struct Manager {
     placement: Placement,
     /// This machine.
     node: NodeId,
-    /// Of the shards with a replica here.
+    /// The memberships of the shards with a local replica.
     known: SortedMap<NodeId, Group>,
     changing: Option<Changing>,
 }
@@ -68,8 +69,9 @@ impl Manager {
         self.known.get(&shard)
     }
 
-    /// Takes the members of a shard here. Once each has told its own, returns those of all, whose index is the sum of theirs. They are settled when the
-    /// shards agree, and a machine votes when it does in each.
+    /// Records a local shard's membership. Once all are known, returns the combined membership,
+    /// whose index is the sum of the shards' indexes. It is settled when the shards agree, and a
+    /// machine is a voter if it votes in all of them.
     pub(super) fn learn(&mut self, shard: NodeId, group: Group) -> Option<Group> {
         self.known.insert(shard, group);
         if self.known.len() < self.placement.shards_of(self.node).count() {
@@ -92,12 +94,13 @@ impl Manager {
                 false => &mut all.members.learners,
             };
             let named: Vec<_> = seen.iter().map(|(member, _)| *member).collect();
-            list.extend(united(node, &named));
+            list.extend(merge_member(node, &named));
         }
         Some(all)
     }
 
-    /// Begins a change of one machine. It goes on until it is answered, or [abandoned](Self::abandon).
+    /// Starts a change that concerns one machine. It is retried until it completes or is
+    /// [abandoned](Self::abandon).
     pub(super) fn change(
         &mut self,
         now: Time,
@@ -120,7 +123,7 @@ impl Manager {
             id,
             shards: shards.map(|shard| (shard, Stage::Unseen)).collect(),
             change,
-            first_question: gateway.number(),
+            first_request: gateway.number(),
             next: now,
         });
         self.wake(now, gateway, out);
@@ -130,7 +133,7 @@ impl Manager {
         self.changing.as_ref().map(|changing| changing.next)
     }
 
-    /// Asks the shards that are not done, if it is time. Answers the operator when there are none.
+    /// Resends requests to unfinished shards when due. Responds to the operator once all are done.
     pub(super) fn wake(&mut self, now: Time, gateway: &mut Gateway, out: &mut Out<'_>) {
         let Some(changing) = self.changing.as_mut().filter(|it| it.next <= now) else {
             return;
@@ -157,9 +160,9 @@ impl Manager {
         }
     }
 
-    /// Takes the answer to any question of this machine.
+    /// Handles a reply to any request of this machine, and ignores unrelated ones.
     pub(super) fn answered(&mut self, now: Time, id: u64, body: &Bytes, out: &mut Out<'_>) {
-        let Some(changing) = self.changing.as_mut().filter(|it| id > it.first_question) else {
+        let Some(changing) = self.changing.as_mut().filter(|it| id > it.first_request) else {
             return;
         };
         let Ok(Reply::Members {
@@ -182,7 +185,7 @@ impl Manager {
             Stage::Done(_) => return,
             Stage::Due(since) if index <= since => return,
             _ if group.shows(&changing.change) => Stage::Done(index),
-            // Another change has come between, and the operator may not want this one any more.
+            // Another change has intervened, and the operator may no longer want this one.
             Stage::Due(_) => return self.end(Answer::Unknown, out),
             Stage::Unseen => {
                 let change = core::slice::from_ref(&changing.change);
@@ -218,7 +221,7 @@ impl Manager {
         out.answers.extend(ended.map(|ended| (ended.id, answer)));
     }
 
-    /// The operator no longer waits. Some shards may have made the change.
+    /// Cancels the change because the operator no longer waits. Some shards may have applied it.
     pub(super) fn abandon(&mut self, id: CallId) {
         self.changing.take_if(|changing| changing.id == id);
     }
@@ -229,7 +232,7 @@ impl Changing {
         self.shards.values().all(|stage| *stage != Stage::Unseen)
     }
 
-    /// The sum of the entries that hold the change, once all shards have one.
+    /// The sum of the shards' membership indexes, once all reflect the change.
     fn done(&self) -> Option<Index> {
         let entries = self.shards.values().map(|stage| match stage {
             Stage::Done(index) => Some(index.0),
@@ -239,15 +242,15 @@ impl Changing {
     }
 }
 
-/// A machine as the shards here have `named` it. None when all have removed it.
+/// Merges the local shards' entries for one machine. `None` if all have removed it.
 ///
 /// It has a disk ID only when all shards give the same one.
-fn united(node: NodeId, named: &[Option<&Member>]) -> Option<Member> {
+fn merge_member(node: NodeId, named: &[Option<&Member>]) -> Option<Member> {
     let members = || named.iter().flatten();
     if !named.is_empty() && members().next().is_none() {
         return None;
     }
-    // Founders have neither disk nor address in a log.
+    // The log records neither disk ID nor address for initial members.
     let disks = || {
         members()
             .map(|it| it.disk)

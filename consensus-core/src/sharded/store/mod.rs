@@ -1,7 +1,7 @@
 //! A key-value store with transactions over all shards.
 //!
-//! Clients call any machine with an [`Operation`]. A machine passes it on to the shards that it concerns, and
-//! asks again where an election or a conflict stands in the way.
+//! Clients send an [`Operation`] to any machine. That machine forwards it to the shards involved,
+//! and retries after an election or a conflict.
 
 mod ask;
 mod cut;
@@ -21,38 +21,41 @@ use crate::{
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a client asks of the store: the body of a [`Call`](crate::service::Call) to any machine.
+/// A client's request: the body of a [`Call`](crate::service::Call) to any machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Operation {
-    /// The values of these keys at one moment.
+    /// Reads these keys atomically.
     Read {
-        /// Of any shards.
+        /// Keys of any shards.
         keys: Vec<Bytes>,
     },
-    /// All of these steps, or none.
+    /// Executes these steps atomically.
     Transact {
-        /// Carried out in this order at each shard. The first one's shard coordinates.
+        /// Each shard executes its steps in this order. The first step's shard coordinates.
         steps: Vec<Step>,
     },
-    /// Makes a *consistent cut*: the keys of all shards as they are at one moment, to be read with [`Scan`](Self::Scan) while others
-    /// write. Transactions that begin meanwhile wait, until those under way have ended and for about as long as one takes.
+    /// Takes a *consistent cut*: a point-in-time view of all shards, which [`Scan`](Self::Scan)
+    /// reads while writes continue. New transactions wait until those in flight have finished, plus
+    /// about the duration of one transaction.
     ///
-    /// It is not repeated as other transactions are, but [refused](refusal::NO_CUT) when a shard does not vote in time or another cut
-    /// is being made. Wait for the answer: a second call would meet the first.
+    /// Unlike other transactions, a cut is not retried. It is [rejected](refusal::NO_CUT) if a
+    /// shard does not vote in time or another cut is in progress. Wait for the response, because a
+    /// second call would conflict with the first.
     Cut {},
-    /// The next keys of a cut in one shard, in their order.
+    /// Reads the next page of a cut from one shard, in key order.
     ///
-    /// The leader of the shard has the cut in memory, and forgets what comes before `after`. The cut [is lost](refusal::NO_CUT) when
-    /// another leader is elected, after ten minutes without a scan, and when four newer ones are made.
+    /// The shard's leader keeps the cut in memory, and discards the keys up to `after`. The cut
+    /// [is lost](refusal::NO_CUT) after a leader change, after ten minutes without a scan, or when
+    /// four newer cuts exist.
     Scan {
-        /// As [`Outcome::Cut`] names it.
+        /// From [`Outcome::Cut`].
         cut: Transaction,
         /// From 1 to the number of shards.
         shard: NodeId,
-        /// The last key of the page before; none at the beginning.
+        /// The last key of the previous page; `None` for the first page.
         after: Option<Bytes>,
-        /// About so many bytes of keys and values, and one key at least.
+        /// The approximate page size in bytes. A page has at least one key if any remain.
         bytes: u32,
     },
 }
@@ -69,14 +72,15 @@ codec! {
 /// One step of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
-    /// Go on only if the key has this version: so a client reads, computes, and writes as one transaction.
+    /// Rejects the transaction unless the key has this version. This makes a client's
+    /// read-modify-write atomic.
     Expect {
         /// The key.
         key: Bytes,
-        /// The version that was read; none if it was never written.
+        /// The version that was read; `None` if the key was never written.
         version: Option<Transaction>,
     },
-    /// Wait until no other transaction writes the key, and lock it until this one ends.
+    /// Locks the key until this transaction ends, without changing it.
     Lock {
         /// The key.
         key: Bytes,
@@ -93,18 +97,18 @@ pub enum Step {
         /// The key.
         key: Bytes,
     },
-    /// Add to a decimal number. Refused if it would fall below zero.
+    /// Add to a decimal number. Rejected if the result would be negative.
     Add {
         /// The key; a missing value counts as zero.
         key: Bytes,
-        /// What is added.
+        /// The amount to add.
         amount: i64,
     },
     /// Append to a value.
     Append {
         /// The key; a missing value counts as empty.
         key: Bytes,
-        /// What is appended.
+        /// The bytes to append.
         value: Bytes,
     },
 }
@@ -190,14 +194,15 @@ impl Field for Step {
 /// A key's value as it was read.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Item {
-    /// The transaction that wrote it last; none: it was never written.
+    /// The transaction that wrote it last; `None` if it was never written.
     pub version: Option<Transaction>,
     /// Its value, if it has one.
     pub value: Option<Bytes>,
 }
 
 impl Item {
-    /// Its length in an answer, with `key`, at most. A version and the lengths take less than 32 bytes.
+    /// An upper bound on its encoded size, including `key`. The version and the lengths take less
+    /// than 32 bytes.
     fn bytes(&self, key: &[u8]) -> usize {
         32 + key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
@@ -220,29 +225,29 @@ impl Field for Item {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The values at one moment between call and answer, in the order of the keys.
+    /// The values at one instant between call and response, in the order of the keys.
     Values {
         /// One for each key.
         items: Vec<Item>,
     },
-    /// All steps were carried out.
+    /// All steps were executed.
     Committed {
-        /// The version that every key written has now.
+        /// The new version of every written key.
         transaction: Transaction,
     },
-    /// No step was carried out, and never will be.
+    /// No step was executed, and none ever will be.
     Refused {
         /// Why: see [`refusal`].
         reason: Bytes,
     },
-    /// A cut was made, at one moment between call and answer.
+    /// A cut was taken at one instant between call and response.
     Cut {
         /// The transaction that made it.
         cut: Transaction,
-        /// How many shards the store has.
+        /// The number of shards.
         shards: u32,
     },
-    /// The next keys of a scan, deleted ones too. Empty: the shard has no more.
+    /// The next keys of a scan, including deleted ones. Empty at the end of the shard.
     Page {
         /// Each key with its value.
         items: Vec<(Bytes, Item)>,
@@ -259,33 +264,34 @@ codec! {
     }
 }
 
-/// Why a transaction is refused: the reasons of [`Outcome::Refused`].
+/// The reasons of [`Outcome::Refused`].
 pub mod refusal {
-    /// A key has another version than [`Step::Expect`](super::Step::Expect) names.
+    /// A key's version differs from that in [`Step::Expect`](super::Step::Expect).
     pub const CHANGED: &[u8] = b"changed";
     /// A number would fall below zero.
     pub const BELOW_ZERO: &[u8] = b"below zero";
-    /// A value is no decimal number, or the sum is too large for one.
+    /// A value is not a decimal number, or the sum overflows.
     pub const NO_NUMBER: &[u8] = b"no number";
     /// The client has sent a later call already.
     pub const OUTDATED: &[u8] = b"outdated";
-    /// It has no steps, or its bytes cannot be decoded.
+    /// The transaction has no steps, or cannot be decoded.
     pub const MALFORMED: &[u8] = b"malformed";
 
-    /// A value, or a key with its value, would not fit into a message between machines, so that no client could read it. Or the transaction appends to
-    /// so many long values that it would write more than 8 MiB in one shard.
+    /// A value, or a key with its value, would exceed the message size limit and be unreadable. Or
+    /// the transaction appends to so many large values that it would write more than 8 MiB in one
+    /// shard.
     pub const TOO_LARGE: &[u8] = b"too large";
-    /// The values that were asked for are longer than a message between machines may be.
+    /// The requested values together exceed the message size limit.
     pub const TOO_LONG: &[u8] = b"too long: ask for less at a time";
 
-    /// The cut could not be made now, or is lost: begin with another one.
+    /// The cut could not be taken, or was lost. Start again with a new cut.
     pub const NO_CUT: &[u8] = b"no cut: make another";
 
     /// A shard was asked for a key that belongs to another shard: the machines are configured with
     /// different numbers of shards.
     pub const WRONG_SHARD: &[u8] = b"wrong shard: `shards` differs between the nodes";
 
-    /// Reasons that a repeat does not change. With any other one, the machine that was called tries again.
+    /// The permanent reasons. After any other reason, the gateway retries.
     pub(super) const FINAL: &[&[u8]] = &[
         CHANGED,
         BELOW_ZERO,
@@ -296,14 +302,15 @@ pub mod refusal {
     ];
 }
 
-/// The shard of a key, among `shards`. The same for ever: it decides where the data is.
+/// The shard that owns `key`. This mapping must never change, because it determines where data is
+/// stored.
 #[must_use]
 pub fn shard_of(key: &[u8], shards: u16) -> NodeId {
     let number = hash(key) % u64::from(shards.max(1));
     NodeId(number as u16 + 1)
 }
 
-/// FNV-1a, with the bits mixed once more: its low bits alone are weak.
+/// FNV-1a with a final mixing step, because its low bits are weak.
 fn hash(bytes: &[u8]) -> u64 {
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -311,8 +318,9 @@ fn hash(bytes: &[u8]) -> u64 {
     hash ^ (hash >> 32)
 }
 
-/// The first call number of an incarnation, above all numbers of earlier ones. Leaves room for a year of calls. A node
-/// without a disk takes its boot number from the clock, in seconds, and makes fewer than 2^32 calls in each.
+/// The first call number of an incarnation, above all numbers of earlier ones and with room for a
+/// year of calls. A diskless node uses the clock, in seconds, as its boot number, and makes fewer
+/// than 2^32 calls per second.
 const fn first_call(boot: Boot) -> u64 {
     let shift = if boot.0 < 1 << 24 { 40 } else { 32 };
     (boot.0 as u64) << shift

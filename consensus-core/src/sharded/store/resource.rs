@@ -19,11 +19,13 @@ use alloc::{
 };
 use bytes::{Bytes, BytesMut};
 
-/// Clients whose last call is remembered, as in a replicated log.
+/// Number of clients whose last call is remembered, as in a replicated log.
 const CLIENTS_MAX: usize = 100_000;
-/// Bytes that a transaction writes in one shard. As many as a message may have, so only appending to long values exceeds it.
+/// Maximum bytes that a transaction writes in one shard. Equals the message size limit, so only
+/// appends to large values can exceed it.
 const WRITES_MAX: usize = 8 << 20;
-/// Transactions whose reads are remembered until the machine that called them asks, and bytes of what they have read.
+/// Limits on the number and total size of the read results that are kept until the gateway fetches
+/// them.
 const SEEN_MAX: usize = 256;
 const SEEN_BYTES: usize = 64 << 20;
 /// After this many bytes of log, a checkpoint is due however few commits there were.
@@ -35,15 +37,16 @@ const COMMIT_BYTES: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Work {
     pub(super) age: u64,
-    /// At the coordinator: the client's call, which is carried out once.
+    /// On the coordinating shard: the client's call, for deduplication.
     pub(super) call: Option<(ClientId, Sequence)>,
     pub(super) steps: Vec<Step>,
-    /// The call was refused for this reason, which has to be recorded.
+    /// If set, the transaction only records that the call was rejected for this reason.
     pub(super) refused: Option<Bytes>,
 }
 
-/// The result of a client's call: the transaction that recorded it, and why it was refused, if it was.
-pub(super) type Told = (Transaction, Option<Bytes>);
+/// The result of a client's call: the transaction that recorded it, and the reason if it was
+/// rejected.
+pub(super) type CallResult = (Transaction, Option<Bytes>);
 
 impl Field for Work {
     fn put(&self, out: &mut Vec<u8>) {
@@ -62,7 +65,7 @@ impl Field for Work {
     }
 }
 
-/// What is logged with the vote: the locks, and what the transaction writes.
+/// The data logged with a yes vote: the transaction's locks and writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Redo {
     age: u64,
@@ -104,7 +107,7 @@ pub(super) fn decode<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
     Ok(value)
 }
 
-/// What a transaction has read under its locks.
+/// The values that a transaction read under its locks.
 #[derive(Clone, Debug)]
 struct Seen {
     by: Transaction,
@@ -114,35 +117,35 @@ struct Seen {
 
 /// The keys of one shard, with their locks.
 ///
-/// Locks are hashes of keys. Two keys with one hash are locked together, which costs a needless conflict and
-/// nothing else.
+/// Locks are taken on key hashes. A hash collision only causes a spurious conflict.
 #[derive(Clone, Debug)]
 pub struct Store {
     items: BTreeMap<Bytes, Item>,
-    /// The last call of each client that this shard coordinated, with its result, so that a repeat finds it, and its
-    /// place among all that were recorded.
-    calls: BTreeMap<ClientId, (u64, (Sequence, Told))>,
+    /// For deduplication: each client's last call that this shard coordinated, with its position in
+    /// `recorded` and its result.
+    calls: BTreeMap<ClientId, (u64, (Sequence, CallResult))>,
     /// Transactions that wait for locks, or hold them.
-    under_way: BTreeMap<Transaction, Work>,
+    in_flight: BTreeMap<Transaction, Work>,
     locks: Locks,
-    /// Committed since the last checkpoint: a repeat must change nothing.
+    /// Transactions committed since the last checkpoint. A duplicate commit must have no effect.
     applied: BTreeSet<Transaction>,
-    /// Committed between the last two checkpoints: a repeat may have been under way when the last one was taken.
+    /// Transactions committed between the last two checkpoints. A duplicate commit may have been in
+    /// flight during the last one.
     covered: BTreeSet<Transaction>,
     checkpoint_every: usize,
-    /// Bytes of one value. A message between machines has room for it, and for its version.
+    /// Maximum size of one value, so that it fits a message together with its version.
     value_bytes_max: usize,
     /// The bytes of log that commits have taken since the last checkpoint, and its size.
     fresh: usize,
     covers: usize,
-    /// The clients of `calls` in the order in which their calls were recorded. Not in that of the transactions' numbers:
-    /// one that waited long is the newest.
+    /// The clients of `calls` in recording order, for eviction. Transaction IDs would give the
+    /// wrong order, because a transaction that waited long is recorded late.
     recorded: BTreeMap<u64, ClientId>,
-    /// What the newest transactions have found that only lock keys, as reads do.
+    /// The values seen by the newest lock-only transactions, which implement contended reads.
     seen: VecDeque<Seen>,
     cuts: Cuts,
     frees_readers: bool,
-    cuts_at_once: bool,
+    cuts_immediately: bool,
 }
 
 fn lock_of_client(client: ClientId) -> u64 {
@@ -150,7 +153,7 @@ fn lock_of_client(client: ClientId) -> u64 {
 }
 
 impl Work {
-    /// Whether it makes a [cut](super::cut).
+    /// Whether this work takes a [cut](super::cut).
     const fn is_cut(&self) -> bool {
         self.steps.is_empty() && self.refused.is_none()
     }
@@ -169,7 +172,7 @@ impl Store {
         Self {
             items: BTreeMap::new(),
             calls: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             locks: Locks::new(limits.policy),
             applied: BTreeSet::new(),
             covered: BTreeSet::new(),
@@ -182,7 +185,7 @@ impl Store {
             // Transactions that wait for a cut are repeated for twice as long.
             cuts: Cuts::new(limits.timeout / 2),
             frees_readers: false,
-            cuts_at_once: false,
+            cuts_immediately: false,
         }
     }
 
@@ -192,27 +195,27 @@ impl Store {
         self.frees_readers = true;
     }
 
-    /// Plants a bug: a cut does not wait for the transactions under way.
+    /// Plants a bug: a cut does not wait for the transactions in flight.
     #[cfg(feature = "faults")]
-    pub(super) const fn cut_at_once(&mut self) {
-        self.cuts_at_once = true;
+    pub(super) const fn cut_immediately(&mut self) {
+        self.cuts_immediately = true;
     }
 
-    /// Time has passed: cuts that last too long are given up.
+    /// Advances the clock, and abandons cuts that have expired.
     pub(super) fn pass(&mut self, now: Time, votes: &mut Votes) {
         if let Some(waiting) = self.cuts.expire(now) {
-            self.under_way.remove(&waiting);
+            self.in_flight.remove(&waiting);
             votes.push((waiting, locked()));
         }
     }
 
-    /// Makes the cut that waits, if no other transaction is under way any more.
+    /// Takes the pending cut once no other transaction is in flight.
     fn cut_when_drained(&mut self, votes: &mut Votes) {
         let Some(transaction) = self.cuts.waiting() else {
             return;
         };
-        // The table also has transactions in doubt that an earlier run has prepared.
-        if self.locks.held() + self.locks.waiting() == 0 || self.cuts_at_once {
+        // The lock table also covers in-doubt transactions that an earlier run prepared.
+        if self.locks.held() + self.locks.waiting() == 0 || self.cuts_immediately {
             self.cuts.make(&self.items);
             self.lock(transaction, votes);
         }
@@ -228,17 +231,17 @@ impl Store {
         self.cuts.page(&self.items, cut, after, bytes)
     }
 
-    /// Asks for the locks of a transaction that is under way.
+    /// Requests the locks of a pending transaction.
     fn lock(&mut self, transaction: Transaction, votes: &mut Votes) {
         let mut verdicts = Vec::new();
-        if let Some(work) = self.under_way.get(&transaction) {
+        if let Some(work) = self.in_flight.get(&transaction) {
             self.locks
                 .acquire(transaction, work.age, work.locks(), &mut verdicts);
         }
         self.settle(verdicts, votes);
     }
 
-    /// The values of `keys`, and whether a transaction is under way on one of them.
+    /// The values of `keys`, and whether any of them is locked.
     #[must_use]
     pub fn read(&self, keys: &[Bytes]) -> (Vec<Item>, bool) {
         let items = keys.iter().map(|key| self.items.get(key));
@@ -249,8 +252,8 @@ impl Store {
         (items.collect(), locked)
     }
 
-    /// The values of `keys` when `transaction` had all its locks, at this shard and at the others. None: that is not
-    /// known here.
+    /// The values of `keys` while `transaction` held all its locks on all shards. `None` if they
+    /// are not known here.
     pub(super) fn seen(&self, transaction: Transaction, keys: &[Bytes]) -> Option<Vec<Item>> {
         let seen = self.seen.iter().find(|seen| seen.by == transaction)?;
         keys.iter()
@@ -258,9 +261,10 @@ impl Store {
             .collect()
     }
 
-    /// Remembers what a transaction finds that has its locks now. Until the other shards have theirs, no transaction writes these keys.
+    /// Records the values that a lock-only transaction sees on getting its locks. They cannot
+    /// change before the other shards have their locks too.
     fn look(&mut self, transaction: Transaction) {
-        let Some(work) = self.under_way.get(&transaction) else {
+        let Some(work) = self.in_flight.get(&transaction) else {
             return;
         };
         let is_lock = |step: &Step| matches!(step, Step::Lock { .. });
@@ -284,18 +288,18 @@ impl Store {
         }
     }
 
-    /// Whether a call of this client is under way here.
+    /// Whether a call of this client is in flight here.
     pub(super) fn is_calling(&self, client: ClientId) -> bool {
         self.locks.is_held(lock_of_client(client))
     }
 
     /// The last call of a client that has a result here.
-    pub(super) fn last_call(&self, client: ClientId) -> Option<&(Sequence, Told)> {
+    pub(super) fn last_call(&self, client: ClientId) -> Option<&(Sequence, CallResult)> {
         self.calls.get(&client).map(|(_, call)| call)
     }
 
-    /// Remembers the last call of a client, and forgets the one that was recorded longest ago if there are too many.
-    fn record(&mut self, client: ClientId, (sequence, (by, refused)): (Sequence, Told)) {
+    /// Records a client's last call, and evicts the oldest client if there are too many.
+    fn record(&mut self, client: ClientId, (sequence, (by, refused)): (Sequence, CallResult)) {
         let call = (sequence, (by, refused.as_ref().map(kept)));
         let place = self
             .recorded
@@ -318,8 +322,8 @@ impl Store {
         self.locks.held()
     }
 
-    /// What the transaction would write, now that it has its locks.
-    fn carry_out(&self, work: &Work) -> Result<Vec<(Bytes, Option<Bytes>)>, &'static [u8]> {
+    /// Computes the writes of a transaction that holds its locks.
+    fn compute_writes(&self, work: &Work) -> Result<Vec<(Bytes, Option<Bytes>)>, &'static [u8]> {
         let mut written: BTreeMap<&Bytes, Option<Bytes>> = BTreeMap::new();
         let mut bytes = 0;
         for step in &work.steps {
@@ -340,7 +344,7 @@ impl Store {
                 Step::Delete { .. } => None,
                 Step::Add { amount, .. } => Some(add(before().as_deref(), *amount)?),
                 Step::Append { value: more, .. } => {
-                    // Copied once, however often the transaction appends to it.
+                    // Copies the value only once, even if the transaction appends to it repeatedly.
                     let whole = before().unwrap_or_default().try_into_mut();
                     let mut whole = whole.unwrap_or_else(|stored| BytesMut::from(&*stored));
                     whole.extend_from_slice(more);
@@ -365,15 +369,16 @@ impl Store {
         let refuse = |reason| Vote::No {
             reason: Bytes::from_static(reason),
         };
-        let Some(work) = self.under_way.get(&transaction) else {
+        let Some(work) = self.in_flight.get(&transaction) else {
             return refuse(refusal::MALFORMED);
         };
-        match self.carry_out(work) {
+        match self.compute_writes(work) {
             Err(reason) => refuse(reason),
             Ok(writes) if writes.is_empty() && work.call.is_none() && self.frees_readers => {
                 Vote::ReadOnly
             }
-            // Yes even if it only reads here: its locks have to last until all other shards have theirs.
+            // Vote yes even for reads, because the locks must last until all other shards have
+            // theirs.
             Ok(writes) => Vote::Yes {
                 redo: encode(&Redo {
                     age: work.age,
@@ -400,7 +405,7 @@ impl Store {
                 if matches!(vote, Vote::Yes { .. }) {
                     self.look(transaction);
                 } else {
-                    self.under_way.remove(&transaction);
+                    self.in_flight.remove(&transaction);
                     self.locks.release(transaction, &mut more);
                 }
                 votes.push((transaction, vote));
@@ -410,7 +415,7 @@ impl Store {
     }
 
     fn free(&mut self, transaction: Transaction, votes: &mut Votes) {
-        self.under_way.remove(&transaction);
+        self.in_flight.remove(&transaction);
         let mut verdicts = Vec::new();
         self.locks.release(transaction, &mut verdicts);
         self.settle(verdicts, votes);
@@ -418,7 +423,7 @@ impl Store {
     }
 }
 
-/// The vote on a transaction that may succeed when it is repeated.
+/// The vote after a lock conflict. A retry may succeed.
 const fn locked() -> Vote {
     let reason = Bytes::from_static(LOCKED);
     Vote::No { reason }
@@ -440,12 +445,13 @@ impl Resource for Store {
             let reason = Bytes::from_static(refusal::MALFORMED);
             return votes.push((transaction, Vote::No { reason }));
         };
-        // It must not wait here: at another shard the cut may wait for it.
+        // Waiting here could deadlock: on another shard, the cut may be waiting for this
+        // transaction.
         if self.cuts.is_holding() {
             return votes.push((transaction, locked()));
         }
         let is_cut = work.is_cut();
-        self.under_way.insert(transaction, work);
+        self.in_flight.insert(transaction, work);
         if is_cut {
             self.cuts.hold(transaction);
             return self.cut_when_drained(votes);
@@ -469,14 +475,14 @@ impl Resource for Store {
             self.fresh += COMMIT_BYTES;
             for (key, value) in redo.writes {
                 self.fresh += key.len() + value.as_ref().map_or(0, Bytes::len);
-                // A slice, however long, would keep all other values of the record.
+                // Copy the value: a slice would keep its whole record in memory.
                 let value = value.as_deref().map(Bytes::copy_from_slice);
                 let item = Item { version, value };
                 let known = self.items.get_mut(&key);
                 self.cuts.overwrite(&key, known.as_deref());
                 match known {
                     Some(known) => *known = item,
-                    // The key stays for ever, and the values that came with it do not.
+                    // Copy the key too, which is never removed.
                     None => drop(self.items.insert(Bytes::copy_from_slice(&key), item)),
                 }
             }
@@ -511,7 +517,7 @@ impl Resource for Store {
     }
 
     fn restore(&mut self, state: Bytes) {
-        type State = (Vec<(Bytes, Item)>, Vec<(ClientId, (Sequence, Told))>);
+        type State = (Vec<(Bytes, Item)>, Vec<(ClientId, (Sequence, CallResult))>);
         (self.fresh, self.covers) = (0, state.len());
         if let Ok((items, calls)) = decode::<State>(state) {
             let items = items.into_iter().map(|(key, mut item)| {

@@ -2,7 +2,7 @@
 
 use super::{
     gateway::{Gateway, Out},
-    host::{Asker, Hosted},
+    host::{Hosted, Requester},
     members::Manager,
 };
 use crate::{
@@ -169,7 +169,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 if let Some(hosted) = self.hosted.get_mut(&shard) {
                     let machine = from;
                     hosted.pass(now, &mut out.requests);
-                    hosted.asked(Asker { machine, id }, body, &mut out.requests);
+                    hosted.asked(Requester { machine, id }, body, &mut out.requests);
                 }
             }
             Event::Answered { id, body } => {

@@ -1,13 +1,14 @@
-//! Fault injection: when each kind of fault strikes, which nodes or links it hits, and when it heals.
+//! Fault injection: when each kind of fault is injected, which nodes or links it affects, and when
+//! it heals.
 //!
-//! Every kind has its own stream of draws. A seed draws the kinds that are on, how often each strikes and how
-//! long it lasts: some seeds have no faults, some have very many. Lasting damage is bounded, so that in every
-//! run enough good copies are left for the cluster to recover.
+//! Every kind has its own random stream. A seed determines the enabled kinds, their rates and their
+//! durations, so some seeds have no faults and some have very many. Permanent damage is bounded, so
+//! that every run keeps enough intact copies for the cluster to recover.
 
-mod strike;
+mod inject;
 
-pub(crate) use strike::leader;
-use strike::{Death, fault};
+pub(crate) use inject::leader;
+use inject::{Death, fault};
 
 use super::{
     chance::Chance,
@@ -51,20 +52,20 @@ pub const KINDS: &[FaultKind] = &[
 
 const MILLI: u64 = 1_000_000;
 
-/// A kind of fault that is on.
+/// An enabled kind of fault.
 struct Source {
     kind: FaultKind,
-    /// Mean time until the first strike.
+    /// Mean time until the first injection.
     first: u64,
-    /// Mean time between two strikes.
+    /// Mean time between injections.
     every: u64,
     /// Mean time until a fault heals.
     lasting: u64,
     chance: Chance,
 }
 
-/// What ends when a fault heals.
-enum Ending {
+/// The action that heals a fault.
+enum Repair {
     Restart(usize),
     Resume(usize),
     Open(Vec<(usize, usize)>),
@@ -77,23 +78,23 @@ enum Ending {
 
 pub(crate) struct Faults {
     sources: Vec<Source>,
-    endings: Vec<Option<Ending>>,
-    /// Disks that may still be damaged for good.
+    repairs: Vec<Option<Repair>>,
+    /// The number of disks that may still be damaged permanently.
     budget: usize,
-    /// No new faults strike, and none heals.
+    /// No fault is injected or healed any more.
     frozen: bool,
-    /// Nodes that will crash when they leave something unsynced, with the fault and how long it lasts.
+    /// Nodes that will crash once they have unsynced records, with the fault and its duration.
     traps: Vec<(usize, FaultKind, u64)>,
     restarts: Chance,
-    /// How long after the last operation some faults have to last to do their harm.
+    /// How long some faults must last after the last operation to do harm.
     pub(crate) lingers: Duration,
     pub(crate) fired: BTreeMap<FaultKind, u64>,
 }
 
-/// The calls that a run schedules in its world. The world hands each back as a number.
+/// The callbacks that a run schedules in its world, which stores each as a `u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Callback {
-    Strike(u32),
+    Inject(u32),
     End(u32),
     Client(u32),
     Timeout(u32, u32),
@@ -104,7 +105,7 @@ pub(crate) enum Callback {
 impl Callback {
     pub(crate) fn word(self) -> u64 {
         let (tag, low) = match self {
-            Self::Strike(source) => (1u64, u64::from(source)),
+            Self::Inject(source) => (1u64, u64::from(source)),
             Self::End(ending) => (2, u64::from(ending)),
             Self::Client(client) => (3, u64::from(client)),
             Self::Timeout(client, call) => (4, u64::from(client) << 32 | u64::from(call)),
@@ -117,7 +118,7 @@ impl Callback {
     pub(crate) fn read(word: u64) -> Self {
         let low = word as u32;
         match word >> 56 {
-            1 => Self::Strike(low),
+            1 => Self::Inject(low),
             2 => Self::End(low),
             3 => Self::Client(low),
             4 => Self::Timeout((word >> 32) as u32 & 0xff_ffff, low),
@@ -153,7 +154,7 @@ impl Faults {
         }
         Self {
             sources,
-            endings: Vec::new(),
+            repairs: Vec::new(),
             budget,
             frozen: false,
             traps: Vec::new(),
@@ -187,7 +188,7 @@ impl Faults {
     pub(crate) fn begin<A: Algorithm>(&mut self, world: &mut World<A>) {
         for (i, source) in self.sources.iter_mut().enumerate() {
             let at = Time::from_nanos(world.now + source.chance.exponential(source.first));
-            world.call_at(at, Callback::Strike(i as u32).word());
+            world.call_at(at, Callback::Inject(i as u32).word());
         }
     }
 
@@ -195,14 +196,14 @@ impl Faults {
         *self.fired.entry(kind).or_default() += 1;
     }
 
-    fn end<A: Algorithm>(&mut self, world: &mut World<A>, after: u64, ending: Ending) {
-        let callback = Callback::End(self.endings.len() as u32);
-        self.endings.push(Some(ending));
+    fn end<A: Algorithm>(&mut self, world: &mut World<A>, after: u64, ending: Repair) {
+        let callback = Callback::End(self.repairs.len() as u32);
+        self.repairs.push(Some(ending));
         world.call_at(Time::from_nanos(world.now + after.max(1)), callback.word());
     }
 
-    /// A fault of a source strikes.
-    pub(crate) fn strike<A: Algorithm>(
+    /// Injects a fault from the source `index`, and schedules its next one.
+    pub(crate) fn inject<A: Algorithm>(
         &mut self,
         world: &mut World<A>,
         index: u32,
@@ -217,13 +218,13 @@ impl Faults {
         let again = Time::from_nanos(world.now + MILLI + chance.exponential(source.every));
         // A minimum, so that a state lasts long enough to matter.
         let lasting = source.lasting / 4 + chance.exponential(source.lasting);
-        world.call_at(again, Callback::Strike(index).word());
+        world.call_at(again, Callback::Inject(index).word());
         let result = self.apply(world, kind, lasting, &mut chance);
         self.sources[index as usize].chance = chance;
         result
     }
 
-    /// A node has left something unsynced, and a fault of kind `torn` or `lost` waited for that.
+    /// Fires the `torn` or `lost` fault that was waiting for this node to have unsynced records.
     pub(crate) fn trapped<A: Algorithm>(
         &mut self,
         world: &mut World<A>,
@@ -244,7 +245,7 @@ impl Faults {
             }
             _ => Keep::Synced,
         };
-        // In half of the cases the node is back soon, while its messages are still under way.
+        // Half of the time, restart the node while its messages are still in flight.
         let lasting = if chance.one_in(1, 2) {
             lasting
         } else {
@@ -261,8 +262,8 @@ impl Faults {
         result
     }
 
-    /// A node's disk has dropped old records. Whether it still holds all that the node needs shows at the next start,
-    /// before newer records hide what is missing.
+    /// Sometimes restarts a node whose disk has just dropped old records, to check that it can
+    /// still recover before newer records hide a loss.
     pub(crate) fn shortened<A: Algorithm>(
         &mut self,
         world: &mut World<A>,
@@ -283,8 +284,8 @@ impl Faults {
         result
     }
 
-    /// A readmitted node replays a membership that means an earlier disk. That lasts a moment, unless
-    /// the node loses its leader now.
+    /// Sometimes isolates a readmitted node while it replays a membership that refers to its
+    /// earlier disk. That state is brief unless the node loses its leader.
     pub(crate) fn replays<A: Algorithm>(&mut self, world: &mut World<A>, place: usize) {
         if self.frozen || !self.is_on(FaultKind::Isolate) || !self.restarts.one_in(1, 3) {
             return;
@@ -295,7 +296,7 @@ impl Faults {
         self.close(world, FaultKind::Isolate, lasting, links.collect());
     }
 
-    /// A node has stopped by itself.
+    /// Schedules the restart of a node that has stopped by itself.
     pub(crate) fn stopped<A: Algorithm>(
         &mut self,
         world: &mut World<A>,
@@ -305,7 +306,7 @@ impl Faults {
         self.count(kind);
         if !self.frozen {
             let after = self.restarts.within(MILLI..=1_000 * MILLI);
-            self.end(world, after, Ending::Restart(place));
+            self.end(world, after, Repair::Restart(place));
         }
     }
 
@@ -318,25 +319,25 @@ impl Faults {
         if self.frozen {
             return Ok(());
         }
-        let Some(ending) = self.endings.get_mut(index as usize).and_then(Option::take) else {
+        let Some(ending) = self.repairs.get_mut(index as usize).and_then(Option::take) else {
             return Ok(());
         };
         match ending {
-            Ending::Restart(place) => {
+            Repair::Restart(place) => {
                 if world.start(place)? {
                     self.count(FaultKind::Restart);
                 }
             }
-            Ending::Resume(place) => {
+            Repair::Resume(place) => {
                 world.note(Some(place), || fault("goes on".into()));
                 world.resume(place)?;
             }
-            Ending::Open(links) => {
+            Repair::Open(links) => {
                 for (from, to) in links {
                     world.network.open(from, to);
                 }
             }
-            Ending::Network(kind) => {
+            Repair::Network(kind) => {
                 let config = &mut world.network.config;
                 match kind {
                     FaultKind::Drop => config.drop = Rate(0),
@@ -345,18 +346,18 @@ impl Faults {
                     _ => config.slower = 1,
                 }
             }
-            Ending::Speed(place) => world.nodes[place].slow = 0,
-            Ending::Clock(place) => world.skew(place, Clock::RATE),
-            Ending::Room(place) => {
+            Repair::Speed(place) => world.nodes[place].slow = 0,
+            Repair::Clock(place) => world.skew(place, Clock::RATE),
+            Repair::Room(place) => {
                 world.note(Some(place), || fault("there is room again".into()));
                 world.make_room(place);
             }
-            Ending::Disk(place) => world.nodes[place].disk.slower = 0,
+            Repair::Disk(place) => world.nodes[place].disk.slower = 0,
         }
         Ok(())
     }
 
-    /// Begins the liveness phase: `core` is healed, and everything else stays as it is for ever.
+    /// Starts the liveness phase: heals `core`, and leaves all other faults in place forever.
     pub(crate) fn freeze<A: Algorithm>(
         &mut self,
         world: &mut World<A>,
@@ -383,13 +384,13 @@ impl Faults {
 
     /// Adds the faults that the network and the disks counted.
     pub(crate) fn collect<A: Algorithm>(&mut self, world: &World<A>) {
-        let toll = world.network.toll;
+        let fault_counts = world.network.fault_counts;
         let (lost, torn) = world.losses;
         for (kind, times) in [
-            (FaultKind::Drop, toll.dropped),
-            (FaultKind::Dup, toll.doubled),
-            (FaultKind::Reorder, toll.reordered),
-            (FaultKind::Delay, toll.delayed),
+            (FaultKind::Drop, fault_counts.dropped),
+            (FaultKind::Dup, fault_counts.doubled),
+            (FaultKind::Reorder, fault_counts.reordered),
+            (FaultKind::Delay, fault_counts.delayed),
             (FaultKind::Lost, lost),
             (FaultKind::Torn, torn),
         ] {

@@ -1,4 +1,4 @@
-//! What all replicas on one machine have in common, and how a replica follows a change of it.
+//! The state that all replicas on one machine share, and its propagation to each replica.
 
 use crate::{
     Algorithm, Lsn, Violation,
@@ -20,7 +20,7 @@ pub(super) struct MachineState {
 }
 
 impl MachineState {
-    /// The machine as one of its replicas finds it.
+    /// The machine's state as one of its replicas sees it.
     pub(super) fn of<A: Algorithm>(node: &Node<A>) -> Self {
         Self {
             is_up: node.process.is_some(),
@@ -34,7 +34,8 @@ impl MachineState {
         }
     }
 
-    /// Puts the replica at `place` of `world` on this machine, whose log holds its records up to `synced`.
+    /// Applies this state to the replica at `place` of `world`, whose records are durable up to
+    /// `synced`.
     pub(super) fn impose<A: Algorithm>(
         self,
         world: &mut World<A>,

@@ -1,7 +1,8 @@
 //! Several groups on the same machines, as a host runs them.
 //!
-//! Each group is a world of its own, with its clients and its history, and all advance in one order of time. A fault strikes in one
-//! of them. What it does to a machine or a link is then done to the others at the same instant.
+//! Each group is a separate world with its own clients and history, and all advance on one
+//! timeline. A fault is injected into one of them, and its effect on a machine or link is copied to
+//! the others at the same instant.
 
 mod machine_state;
 mod shared_log;
@@ -29,12 +30,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs one seed with `groups` replicated logs, each of which has a replica on every machine.
 ///
-/// The replicas on a machine crash, pause and restart together, and have one clock and the same links. They have one log: a sync for
-/// one of them covers what the others wrote before, and a crash leaves a prefix of what all wrote. The machines exchange signs of
-/// life once for all groups, and a group that is idle [rests](crate::Protocol::may_rest).
+/// The replicas on a machine crash, pause and restart together, and share a clock and links. They
+/// also share one log: a sync for one covers the others' earlier writes, and a crash leaves a
+/// prefix of all writes. The machines exchange one liveness probe for all groups, and an idle group
+/// [quiesces](crate::Protocol::may_rest).
 ///
-/// The groups share the [operations](Settings::operations), and each history is checked by itself. A violation names its group.
-/// `adjust` changes the options that the seed has drawn, and `watch` gives the function that observes every step of a group.
+/// The [operations](Settings::operations) are divided among the groups, and each history is checked
+/// separately. A violation names its group. `adjust` changes the options that the seed has drawn,
+/// and `watch` returns the observer of a group's steps.
 #[must_use]
 pub fn run_groups<A: Algorithm>(
     seed: u64,
@@ -74,14 +77,14 @@ pub(super) fn run_hosts<A: Algorithm>(
     let world_config = draw_world(&mut shape);
     let mut options = draw_options::<A>(seed, &founders);
     adjust(&mut options);
-    // Only the operators know which disks their groups can do without.
+    // Only the operators know which disks their groups can afford to lose.
     let needed = operation.map_or_else(|| A::needed(&options, &members), |_| nodes);
     let budget = members.count().saturating_sub(needed);
     let faults = draw_faults(seed, settings, A::outside(&options), budget);
     outcome.drawn = describe(&options, &world_config, &faults);
     let mut chance = Chance::new(seed, purpose::GROUPS);
-    // Signs of life are given a time-out of the algorithm.
-    let rest_after = A::timeouts(&options).map(|_| chance.below(4) as u8);
+    // Quiescence needs liveness probes, whose timeout comes from the algorithm.
+    let quiesce_after = A::timeouts(&options).map(|_| chance.below(4) as u8);
     let mut all = Vec::new();
     for group in 0..groups {
         let (members, options) = (members.clone(), options.clone());
@@ -101,8 +104,8 @@ pub(super) fn run_hosts<A: Algorithm>(
         world.loses = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
         world.trace = settings.trace.then(Vec::new);
         world.watch = watch.map(|watch| watch(GroupId(group.into())));
-        world.rest_after = rest_after;
-        if group == 0 && rest_after.is_some() {
+        world.quiesce_after = quiesce_after;
+        if group == 0 && quiesce_after.is_some() {
             world.host(|_| {});
         }
         let workload = Box::new(KeyValue::draw(&mut shape));
@@ -110,7 +113,7 @@ pub(super) fn run_hosts<A: Algorithm>(
         if let Some(operation) = operation {
             operation.pace(own_seed, &mut clients);
         }
-        // Some groups have time to rest between their operations, while others keep the disk busy.
+        // Let some groups quiesce between operations while others keep the disk busy.
         clients.think <<= chance.below(4);
         let calm = Faults::draw(seed, &[], 0);
         let mut phases = Phases::new(world, calm, workload, clients, needed);
@@ -133,7 +136,7 @@ struct Hosts<A: Algorithm> {
     /// Lent to the group whose turn it is.
     faults: Faults,
     machines: Vec<(MachineState, SharedLog)>,
-    /// How often each group had lost records, and torn them, when it last saw a crash.
+    /// Each group's counts of lost and torn writes as of its last crash.
     losses: Vec<(u64, u64)>,
     /// Groups that have changed, and whose faults, clients and neighbours have yet to react.
     changed: VecDeque<usize>,
@@ -163,7 +166,8 @@ impl<A: Algorithm> Hosts<A> {
         }
     }
 
-    /// Runs the phases of all groups, each phase at the same time, and adds the checks of their histories to `outcome`.
+    /// Runs all groups through the phases in lockstep, and adds the checks of their histories to
+    /// `outcome`.
     fn whole(
         &mut self,
         seed: u64,
@@ -230,7 +234,7 @@ impl<A: Algorithm> Hosts<A> {
         self.spread(group)
     }
 
-    /// Does what the operator of `group` has asked of the machines.
+    /// Executes a machine-wide request from the operator of `group`.
     fn serve_operator(&mut self, group: usize) -> Result<(), Violation> {
         let count = self.groups.len();
         match self.groups[group].machine_request.take() {
@@ -279,12 +283,13 @@ impl<A: Algorithm> Hosts<A> {
             Step::Called(word) => Some(Callback::read(word)),
             Step::Event | Step::Idle => None,
         };
-        if let Some(Callback::Strike(_)) = called {
-            // A fault aims at the leader of the group in which it strikes, or waits for a write of that group.
+        if let Some(Callback::Inject(_)) = called {
+            // Pick a random group: a fault targets that group's leader, or waits for one of its
+            // writes.
             group = self.chance.below(self.groups.len() as u64) as usize;
         }
         self.with(group, &mut |phases| phases.follow(step))?;
-        if let Some(Callback::Strike(_) | Callback::End(_)) = called {
+        if let Some(Callback::Inject(_) | Callback::End(_)) = called {
             let network = self.groups[group].world.network.clone();
             for other in &mut self.groups {
                 other.world.network.follow(&network);
@@ -310,7 +315,7 @@ impl<A: Algorithm> Hosts<A> {
         Ok(())
     }
 
-    /// What has happened to the machines of `group` happens to the other replicas on them.
+    /// Propagates changes of the machines in `group` to the other groups' replicas.
     fn spread(&mut self, group: usize) -> Result<(), Violation> {
         for place in 0..self.machines.len() {
             let world = &mut self.groups[group].world;
@@ -327,7 +332,7 @@ impl<A: Algorithm> Hosts<A> {
                     false if !has_lost => in_doubt,
                     _ => 0,
                 };
-                // Counted once, however many groups it hits.
+                // Count the fault once, however many groups it affects.
                 if log.crash(group, synced, left) && !has_lost {
                     world.losses.1 += 1;
                     self.losses[group] = world.losses;
@@ -347,7 +352,7 @@ impl<A: Algorithm> Hosts<A> {
         Ok(())
     }
 
-    /// Does something to a group that it has not caused.
+    /// Applies an external change to a group, and queues its reaction.
     fn change(
         &mut self,
         group: usize,
@@ -357,7 +362,7 @@ impl<A: Algorithm> Hosts<A> {
         self.with(group, &mut |phases| change(&mut phases.world))
     }
 
-    /// Gives a group its turn, now.
+    /// Runs `work` as a turn of `group` at the current time.
     fn with(
         &mut self,
         group: usize,
@@ -373,7 +378,7 @@ impl<A: Algorithm> Hosts<A> {
         result
     }
 
-    /// What a group has written joins the logs of the machines, and what it has done the trace.
+    /// Appends a group's new records to the machines' logs, and its events to the trace.
     fn end_turn(&mut self, group: usize) {
         let world = &mut self.groups[group].world;
         for (node, (_, log)) in world.nodes.iter().zip(&mut self.machines) {
@@ -392,10 +397,10 @@ impl<A: Algorithm> Hosts<A> {
         self.trace.append(trace);
     }
 
-    /// Adds up all groups.
+    /// Sums the outcomes of all groups.
     fn finish(mut self, violation: Option<Violation>, mut outcome: Outcome) -> Outcome {
         let group = self.turn.unwrap_or_default();
-        // A panic has cut the turn short.
+        // A panic may have interrupted the turn.
         self.end_turn(group);
         outcome.violation = violation.map(|violation| Violation {
             detail: format!("in group {group}: {}", violation.detail),

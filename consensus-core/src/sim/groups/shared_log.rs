@@ -9,7 +9,7 @@ pub(super) struct SharedLog {
     unsynced: VecDeque<(usize, Lsn)>,
     /// The newest record of each group.
     last: Vec<Lsn>,
-    /// The newest durable one.
+    /// The newest durable record of each group.
     synced: Vec<Lsn>,
 }
 
@@ -35,7 +35,7 @@ impl SharedLog {
         }
     }
 
-    /// The records of `group` up to `upto` are durable, and so is everything that was written before them.
+    /// Marks the records of `group` up to `upto` as durable, along with all earlier writes.
     pub(super) fn sync(&mut self, group: usize, upto: Lsn) {
         while self.synced[group] < upto
             && let Some((writer, lsn)) = self.unsynced.pop_front()
@@ -44,8 +44,10 @@ impl SharedLog {
         }
     }
 
-    /// A crash has left `group` its records up to `kept`. The log ends somewhere before its next one: `left` is told how many records
-    /// of others are in between, and returns how many of them stay. They count as [synced](Self::synced). Returns whether any is lost.
+    /// Applies a crash in which `group` kept its records up to `kept`. The log ends somewhere
+    /// before that group's next record: `left` receives the number of other groups' records in
+    /// between, and returns how many survive. These count as [synced](Self::synced). Returns
+    /// whether any record was lost.
     pub(super) fn crash(&mut self, group: usize, kept: Lsn, left: impl FnOnce(u64) -> u64) -> bool {
         self.write(group, kept);
         self.sync(group, kept);

@@ -1,8 +1,8 @@
 //! Tests of an application's own [`StateMachine`] under every fault that the simulator can inject.
 //!
-//! A replicated service is right only while all replicas have the same state after the same commands, whichever of
-//! them was restarted, fell behind or began from a snapshot. [`run_machine`] looks for commands and snapshots that
-//! break this, and names the first entry at which two states differ.
+//! A replicated service is correct only if all replicas have the same state after the same
+//! commands, even after restarts, lag and snapshot restores. [`run_machine`] searches for commands
+//! and snapshots that violate this, and reports the first entry at which two states differ.
 
 mod compare;
 mod replica;
@@ -11,7 +11,7 @@ use super::{
     chance::Chance,
     minimise::minimise,
     run::{Application, Outcome, Settings, run_application},
-    workload::{Workload, is_for_good, refused_for_good},
+    workload::{Workload, is_permanent, permanent_rejection},
     world::purpose,
 };
 use crate::{
@@ -36,8 +36,9 @@ use core::{cell::RefCell, fmt, ops::Range};
 use replica::Replica;
 use std::io::Write as _;
 
-/// Runs `seeds` of a group whose replicas are `S`, with the commands that `command` draws. Nodes crash, are cut off,
-/// fall behind, and begin again from snapshots; after each entry every replica must have the same state as the others.
+/// Runs `seeds` on a group of `S` replicas, with the commands that `command` generates. Nodes
+/// crash, are partitioned, lag, and restore snapshots. After each entry, all replicas must have the
+/// same state.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -68,13 +69,14 @@ use std::io::Write as _;
 /// # }
 /// ```
 ///
-/// States are compared by the bytes of a snapshot. These have to come in the same order from every replica, which a
-/// `HashMap` does not give: use a `BTreeMap`, or [`MachineTest::shown_by`].
+/// States are compared by their snapshot bytes, so every replica must produce them in the same
+/// order. A `HashMap` does not: use a `BTreeMap`, or [`MachineTest::shown_by`].
 ///
 /// [`MachineTest`] has more options.
 ///
 /// # Panics
-/// With the entry, the nodes and how to replay the seed, when two replicas differ; and when none were compared.
+/// If two replicas differ, with the entry, the nodes and how to replay the seed. Also if no
+/// replicas were compared.
 pub fn run_machine<A, S>(
     seeds: Range<u64>,
     command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
@@ -123,8 +125,9 @@ impl<S> fmt::Debug for MachineTest<S> {
 }
 
 impl<S: StateMachine + 'static> MachineTest<S> {
-    /// `machine` makes a node's empty state each time that the node starts. `command` draws a client's next
-    /// command or query. Both may only depend on the given chance.
+    /// `machine` creates a node's empty state at each start. `command` generates a client's next
+    /// command or query. Both must be deterministic, with the given [`Chance`] as the only source
+    /// of randomness.
     pub fn new(
         machine: impl Fn(NodeId) -> S + 'static,
         command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
@@ -133,19 +136,20 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         Self::of(Rc::new(move || Rc::clone(&make)), command)
     }
 
-    /// The same for states that are [kept on disk](StateMachine::applied). `disks` is called for each run,
-    /// and makes empty disks; the function that it returns opens a node's disk each time that the node
-    /// starts.
+    /// Like [`new`](Self::new), for states that are [kept on disk](StateMachine::applied). `disks`
+    /// is called once per run and creates empty disks. The function that it returns opens a node's
+    /// disk at each start.
     ///
-    /// Nodes crash between two commands. To have them crash within [`apply`](StateMachine::apply) too, call
-    /// [`may_crash`](fn@super::may_crash) there between two writes: only that shows whether the state and its index are one
-    /// transaction. [`hold`](Self::hold) says on standard error when no node has crashed there.
+    /// Nodes crash between commands. To crash within [`apply`](StateMachine::apply) too, call
+    /// [`may_crash`](fn@super::may_crash) there between two writes. Only that tests whether the
+    /// state and its index are written atomically. [`hold`](Self::hold) warns on standard error if
+    /// no node crashed there.
     ///
-    /// Snapshots are only checked where a node is sent one, and answers to queries not at all, unless the test is
-    /// [`with_copies`](Self::with_copies).
+    /// Without [`with_copies`](Self::with_copies), snapshots are checked only when they are sent to
+    /// a node, and query results are not checked.
     ///
-    /// A simulated crash drops the state machine. What its destructor writes, such as the rest of a `BufWriter`, is
-    /// therefore on the disk afterwards, and would be lost at a `kill -9`.
+    /// A simulated crash drops the state machine, so whatever its destructor writes, such as the
+    /// rest of a `BufWriter`, reaches the disk. After `kill -9` it would not.
     pub fn on_disk<M: Fn(NodeId) -> S + 'static>(
         disks: impl Fn() -> M + 'static,
         command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
@@ -167,32 +171,34 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         }
     }
 
-    /// States are equal when `text` is equal; differences are shown in it. Default: the bytes of a snapshot.
-    /// These cannot show what every snapshot lacks, so print the state where that is possible.
+    /// Compares and displays states by `text`. The default, the snapshot bytes, cannot reveal data
+    /// that snapshots omit, so print the whole state if possible.
     #[must_use]
     pub fn shown_by<T: Into<Vec<u8>>>(mut self, text: impl Fn(&S) -> T + 'static) -> Self {
         self.show = Rc::new(move |machine| text(machine).into());
         self
     }
 
-    /// Also restores a copy from every snapshot of a state on disk, as is always done in memory. The copy applies the
-    /// same commands and answers the same queries, which shows what snapshots lack, and answers that lag behind.
+    /// Also restores a copy from every snapshot of an on-disk state, as is always done for
+    /// in-memory states. The copy executes the same commands and queries, which reveals incomplete
+    /// snapshots and stale query results.
     ///
-    /// Each copy has disks of its own: `disks` is called once more for it, and must leave those made before alone.
+    /// Each copy needs its own disks: `disks` is called again for it, and must not touch the
+    /// earlier ones.
     #[must_use]
     pub fn with_copies(mut self) -> Self {
         self.copies_disks = true;
         self
     }
 
-    /// Sets other numbers of nodes and operations, or other kinds of fault.
+    /// Sets the numbers of nodes and operations, and the kinds of fault.
     #[must_use]
     pub fn settings(mut self, settings: Settings) -> Self {
         self.settings = settings;
         self
     }
 
-    /// Runs one seed, the same way each time. [`Settings::trace`] keeps every step.
+    /// Runs one seed deterministically. [`Settings::trace`] records every step.
     #[must_use]
     pub fn run<A>(&self, seed: u64) -> Outcome
     where
@@ -246,11 +252,11 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         outcome
     }
 
-    /// Runs `seeds`, and returns the sum of what they did.
+    /// Runs `seeds`, and returns the sum of their outcomes.
     ///
     /// # Panics
-    /// With the entry, the nodes and how to replay the seed, when two replicas differ. And when none were compared,
-    /// because no command was applied twice.
+    /// If two replicas differ, with the entry, the nodes and how to replay the seed. Also if none
+    /// were compared, because no command was applied on two replicas.
     pub fn hold<A>(&self, seeds: Range<u64>) -> Outcome
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
@@ -275,20 +281,20 @@ impl<S: StateMachine + 'static> MachineTest<S> {
             (
                 CRASH,
                 "run more seeds, and call `sim::may_crash` between two writes of `apply`. Under `#[cfg(test)]` that call is \
-                 left out when the test is in a folder `tests`",
+                 left out when the test is in a `tests` directory",
             ),
         ];
         for (property, hint) in hints {
-            // Few seeds may have none, and that is no failure of the state machine.
+            // Only warn: with few seeds this can happen to a correct state machine.
             if sum.checks.get(property) == Some(&0) {
-                // Past the test harness, which shows nothing that a passing test prints.
+                // Bypass the test harness, which hides the output of passing tests.
                 let _ = writeln!(std::io::stderr(), "never checked: {property}; {hint}");
             }
         }
         sum
     }
 
-    /// The smallest run found that breaks the same property, as text.
+    /// Describes the smallest run found that violates the same property.
     fn replay<A>(&self, seed: u64) -> String
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
@@ -319,7 +325,8 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     }
 }
 
-/// Snapshots come often. Some seeds let followers answer reads, transfer leadership and add learners.
+/// Limits with frequent snapshots. Some seeds enable follower reads, leadership transfers and
+/// learners.
 fn limits(seed: u64) -> Limits {
     let mut chance = Chance::new(seed, purpose::MACHINE);
     Limits {
@@ -341,7 +348,7 @@ fn limits(seed: u64) -> Limits {
 struct Commands {
     draw: Draw,
     compared: Box<dyn Fn() -> Vec<(&'static str, u64)>>,
-    /// Why the service would never accept a drawn command.
+    /// Why the service permanently rejected a generated command.
     refused: Option<Refusal>,
 }
 
@@ -352,7 +359,7 @@ impl Workload for Commands {
 
     fn answered(&mut self, _: u32, _: Time, answer: &Answer) {
         if let Answer::Refused(refusal) = answer
-            && is_for_good(*refusal)
+            && is_permanent(*refusal)
         {
             self.refused = Some(*refusal);
         }
@@ -366,7 +373,7 @@ impl Workload for Commands {
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
         match self.refused {
-            Some(refusal) => Err(refused_for_good(refusal)),
+            Some(refusal) => Err(permanent_rejection(refusal)),
             None => Ok((self.compared)()),
         }
     }

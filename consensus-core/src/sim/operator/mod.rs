@@ -1,8 +1,9 @@
-//! The simulated operator: changes members, loses and replaces disks, keeps nodes down, transfers
-//! leadership, backs up and restores, while clients call and faults strike.
+//! The simulated operator: changes the membership, destroys and replaces disks, keeps nodes down,
+//! transfers leadership, backs up and restores, all concurrently with clients and faults.
 //!
-//! The operator only decides. It reads a [`View`] and returns an [`Action`], which the run executes.
-//! It never destroys a disk that the group needs, so a run owes progress once the faults stop.
+//! The operator only decides: it reads a [`View`] and returns an [`Action`], which the run
+//! executes. It never destroys a disk that the group needs, so a run must make progress once the
+//! faults stop.
 
 mod readmission;
 mod view;
@@ -25,7 +26,7 @@ const MILLI: u64 = 1_000_000;
 /// How many turns the operator waits for a response, or for a complete backup.
 const PATIENCE: u32 = 20;
 
-/// What an operator has done in a run.
+/// Counts of an operator's actions in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Operated {
@@ -47,8 +48,8 @@ pub struct Operated {
     pub restored: u64,
     /// Runs at whose end no initial member is left with its first disk.
     pub all_replaced: u64,
-    /// Runs in which a request that was given up took effect late, and made a lost disk necessary.
-    /// They owe no progress; their safety is checked.
+    /// Runs in which an abandoned request took effect late, and made a lost disk necessary for the
+    /// quorum. They are checked for safety, but not for progress.
     pub quorum_lost: u64,
 }
 
@@ -91,7 +92,7 @@ pub(super) struct Duties {
     /// Add, promote, demote and remove nodes, and transfer leadership.
     pub(super) changes_members: bool,
     pub(super) loses_disks: bool,
-    /// Keep nodes down, back up, restore, and readmit nodes in other ways than the manual's.
+    /// Keep nodes down, back up, restore, and readmit nodes in ways other than the manual's.
     pub(super) mixes: bool,
     pub(super) holds_nodes: bool,
 }
@@ -107,12 +108,13 @@ pub(super) enum NodeKind {
     Shards,
 }
 
-/// What the run is to do for the operator. Nodes are given by their places.
+/// An action that the run executes for the operator. Nodes are identified by their index in the
+/// world.
 #[derive(Clone, Debug)]
 pub(super) enum Action {
     Manage(usize, Manage),
     Abandon(usize, CallId),
-    /// The machine loses its disk, if every group on it can do without.
+    /// The machine loses its disk, if every group on it can tolerate that.
     LoseDisk(usize),
     Destroy(usize),
     Replace(usize, OwnDisk),
@@ -128,7 +130,7 @@ struct Pending {
     /// The node that was asked.
     place: usize,
     what: Manage,
-    /// The place of the node whose readmission this request is a step of.
+    /// The node whose readmission this request is part of.
     readmits: Option<usize>,
     turns: u32,
 }
@@ -141,11 +143,12 @@ pub(super) struct Operator {
     every: u64,
     /// The operator removes initial members first, until none is left.
     replaces_all: bool,
-    /// One turn in so many loses a disk.
+    /// One in this many turns destroys a disk.
     loses_every: u64,
     /// Turns until the restore, if this run has one.
     restore_in: Option<u64>,
-    /// Turns for which clients are still refused, so that a backup can hold all that they have seen.
+    /// Remaining turns for which clients are rejected, so that a backup can include everything that
+    /// they have seen.
     maintenance: u32,
     readmissions: Vec<Readmission>,
     pending: Option<Pending>,
@@ -247,7 +250,7 @@ impl Operator {
         self.done.restored += 1;
     }
 
-    /// Chooses something to begin.
+    /// Chooses a new action.
     fn choose(&mut self, view: &View<'_>) -> Option<Action> {
         let place = self.chance.below(view.nodes.len() as u64) as usize;
         let node = &view.nodes[place];
@@ -265,7 +268,7 @@ impl Operator {
                 let works = |other: usize| other != place && !view.nodes[other].is_held;
                 view.has_quorums(&works).then_some(Action::Hold(place))
             }
-            // A node that the group waits for comes back soon; any other may miss whole generations.
+            // A node that the group needs returns soon. Any other may miss several memberships.
             1..=4 if node.is_held && is_member => {
                 let is_needed = !view.has_quorums(&|other| !view.nodes[other].is_held);
                 (is_needed || self.chance.one_in(1, 4)).then_some(Action::Release(place))
@@ -296,7 +299,7 @@ impl Operator {
             let stays_out = self.replaces_all && disk.is_initial() && self.kind != NodeKind::Shards;
             roster.members.find(node).is_none() && !view.nodes[place].is_destroyed && !stays_out
         });
-        // A node that is held down mostly stays a member, to find the group changed when it returns.
+        // A node that is held down usually stays a member, so that it returns to a changed group.
         let leaving = places(&|place, node| {
             let (it, replaces_all) = (&view.nodes[place], self.replaces_all);
             has(&roster.members.voters, node)
@@ -314,7 +317,7 @@ impl Operator {
             // It leads already: nothing would be transferred.
             1 if voter == view.leader || !is_joint => return None,
             1 => {
-                // A node may ask for itself.
+                // A node may request a transfer to itself.
                 let asked = [view.leader?, voter?][self.chance.below(2) as usize];
                 return Some(Action::Manage(asked, Manage::Transfer(id(voter))));
             }
@@ -357,24 +360,25 @@ impl Operator {
         if self.kind != NodeKind::Shards {
             return view.leader;
         }
-        // Any machine asks the leaders of all shards.
+        // Any machine can forward the request to the leaders of all shards.
         let all = 0..view.nodes.len();
         let able = all.filter(|it| view.nodes[*it].is_running && view.is_member_everywhere(*it));
         self.chance.pick(&able.collect::<Vec<_>>())
     }
 
-    /// Whether the group can do without the disk at `place`, whatever becomes of earlier requests.
+    /// Whether the group can afford to lose the disk at `place`, whatever the outcome of earlier
+    /// requests.
     pub(super) fn can_spare(&self, view: &View<'_>, place: usize) -> bool {
         let is_changing = |pending: &Pending| matches!(pending.what, Manage::Change(_));
         let is_certain = !self.is_uncertain && !self.pending.as_ref().is_some_and(is_changing);
         is_certain && view.has_quorums(&|other| other != place)
     }
 
-    /// The disk at `place` is lost. Returns what happens to the node now.
+    /// Starts the readmission of the node at `place`, whose disk is lost. Returns its first action.
     pub(super) fn lose_disk(&mut self, view: &View<'_>, place: usize, unused: DiskId) -> Action {
         let style = match (self.kind, self.chance.below(8)) {
             _ if !self.duties.mixes => Style::StartAfterAdding,
-            // The other groups of the machine go on.
+            // The machine's other groups keep running.
             (NodeKind::Host, _) | (_, 0 | 1) => Style::StartFirst,
             (_, 2) => Style::Unnamed,
             (NodeKind::Single, 3) => Style::Retire,
@@ -390,7 +394,7 @@ impl Operator {
         action
     }
 
-    /// Takes the response to the request `id`. Returns what follows from it.
+    /// Handles the response to the request `id`.
     pub(super) fn responded(&mut self, view: &View<'_>, id: CallId, answer: &Answer) -> Response {
         let Some(pending) = self.pending.take_if(|pending| pending.id == id) else {
             return Response::default();
@@ -424,8 +428,8 @@ impl Operator {
                     response.action = place_of(member.node).map(Action::Release);
                 }
                 MemberChange::Promote(_) => self.done.promoted += 1,
-                // The response promises that the group no longer needs the node. It is destroyed
-                // immediately, or goes on running.
+                // The response promises that the group no longer needs the node, so it may be
+                // destroyed immediately. Otherwise it keeps running.
                 MemberChange::Remove(node) => {
                     self.done.removed += 1;
                     if self.kind == NodeKind::Single && self.chance.one_in(1, 2) {
@@ -439,7 +443,7 @@ impl Operator {
     }
 }
 
-/// What follows from the response to a request.
+/// The consequences of a response.
 #[derive(Default)]
 pub(super) struct Response {
     /// A change is complete: no earlier membership is needed any more.

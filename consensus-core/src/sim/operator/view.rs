@@ -1,4 +1,4 @@
-//! What the operator sees of a group, and which nodes the group can do without.
+//! The operator's view of a group, and of the nodes that the group can afford to lose.
 
 use crate::{
     Index, Members, NodeId,

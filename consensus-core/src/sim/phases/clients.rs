@@ -1,10 +1,10 @@
-//! The clients of a simulated run: what they ask, where, and what they do with the answers.
+//! The clients of a simulated run: their requests, choice of node, and handling of responses.
 
 use super::{Client, MILLI, OPERATOR, OWED, Phase, Phases, Received};
 use crate::{
     Algorithm, ClientId, Contract, NodeId, Sequence, Time, Violation,
     service::{Answer, Call, CallId, Manage, Refusal},
-    sim::{faults::Callback, trace, workload::is_for_good},
+    sim::{faults::Callback, trace, workload::is_permanent},
 };
 use alloc::format;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ impl<A: Algorithm> Phases<A> {
 
     pub(super) fn somewhere(&mut self) -> usize {
         if self.core.is_empty() && self.operator.is_some() {
-            // Clients do not know spare nodes, or those that are gone for good.
+            // Clients do not know spare nodes or permanently lost ones.
             let mut known = self.intact();
             known.retain(|place| !self.world.nodes[*place].is_held);
             self.chance.pick(&known).unwrap_or_default()
@@ -122,7 +122,7 @@ impl<A: Algorithm> Phases<A> {
             });
         }
         // A real node transfers leadership when its disk stays full. An idle leader writes nothing
-        // that would depose it, and would reject every call for ever.
+        // that would depose it, and would reject every call forever.
         let stays_full = self.phase >= Phase::Liveness && A::CONTRACT == Contract::ReplicatedLog;
         if (stays_full || self.world.may_rest()) && self.world.nodes[place].disk.full {
             let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
@@ -150,13 +150,13 @@ impl<A: Algorithm> Phases<A> {
                 self.operator_answered(id, &answer)?;
                 continue;
             }
-            // Also one that comes too late for the client.
+            // Record the response even if it is too late for the client.
             let mut received = self.received.iter_mut().rev();
             if let Some(call) = received.find(|call| call.id == id) {
                 call.answer = Some(answer.clone());
             }
             let client = (id.0 & 0xffff) as usize;
-            // The client has given this call up already.
+            // Ignore it if the client has abandoned the call.
             if self.clients[client]
                 .call
                 .is_some_and(|(waiting, _)| waiting == id)
@@ -167,7 +167,8 @@ impl<A: Algorithm> Phases<A> {
         Ok(())
     }
 
-    /// Whether a client that gets this answer sends the same call again. Its service has to carry that out once.
+    /// Whether a client retries its call after this response. The service must execute the call
+    /// only once.
     fn repeats(&mut self, client: usize, answer: &Answer) -> bool {
         match answer {
             Answer::Done(_) => false,
@@ -175,7 +176,7 @@ impl<A: Algorithm> Phases<A> {
                 let chance = self.repeating.as_mut();
                 self.phase < Phase::Closing && chance.is_some_and(|chance| chance.one_in(3, 4))
             }
-            // This attempt was not carried out, which says nothing about those before.
+            // This attempt was not executed, but an earlier one may have been.
             Answer::Refused(refusal) => {
                 self.clients[client].repeats && *refusal != Refusal::SessionExpired
             }
@@ -223,10 +224,11 @@ impl<A: Algorithm> Phases<A> {
                 }
             }
             Answer::Refused(refusal) => {
-                if is_for_good(*refusal) {
+                if is_permanent(*refusal) {
                     self.refused = Some(*refusal);
                 }
-                // Certainly not carried out, so the operation does not count. The deadline limits the repeats.
+                // Certainly not executed, so the operation does not count. The deadline bounds the
+                // retries.
                 if self.phase == Phase::Safety && !opening && !repeats {
                     self.left += 1;
                 }
@@ -244,8 +246,7 @@ impl<A: Algorithm> Phases<A> {
     }
 
     fn hinted(&mut self, hint: Option<NodeId>) -> usize {
-        // The leader may be outside the core, and work or not: follow the hint mostly, and choose another
-        // node now and then.
+        // The hinted leader may be outside the core and broken, so occasionally try another node.
         match hint.and_then(|node| self.world.members.position(node)) {
             Some(place) if self.chance.one_in(3, 4) => place,
             _ => self.somewhere(),

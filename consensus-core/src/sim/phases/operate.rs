@@ -1,5 +1,5 @@
-//! The operator's part of a run: its turns, its actions, and the progress that a group owes after
-//! any history of membership changes.
+//! The operator's part of a run: its turns, its actions, and the liveness check after any history
+//! of membership changes.
 
 use super::{MILLI, OPERATOR, Phase, Phases};
 use crate::{
@@ -218,8 +218,8 @@ impl<A: Algorithm> Phases<A> {
         }
         self.healed = core.clone();
         self.heal(core)?;
-        // Clients call members. A machine with shards serves them itself, which takes a disk that
-        // its peers accept in all shards.
+        // Clients call only members. A machine with shards serves calls itself, which requires that
+        // its peers accept its disk in all shards.
         let has_shards = self
             .operator
             .as_ref()
@@ -237,8 +237,8 @@ impl<A: Algorithm> Phases<A> {
         Ok(())
     }
 
-    /// Watches over the phases without faults. A request that the operator has given up may still
-    /// change the membership; then more nodes are healed.
+    /// Supervises the fault-free phases. An abandoned request may still change the membership, in
+    /// which case more nodes are healed.
     fn supervise(&mut self) -> Result<(), Violation> {
         if self.healed.is_empty() || self.phase == Phase::Over {
             return Ok(());
@@ -258,7 +258,7 @@ impl<A: Algorithm> Phases<A> {
         Ok(())
     }
 
-    /// The clients are served. Every running member now has to reach what is committed.
+    /// Called once the clients are served. Every running member must now reach the commit index.
     pub(super) fn await_members(&mut self) {
         self.phase = Phase::CatchingUp;
         self.targets = view(&self.world, &mut |view| {

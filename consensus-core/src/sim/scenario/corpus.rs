@@ -18,7 +18,7 @@ type Set<O> = fn(&mut O, &str, &str) -> Result<(), String>;
 /// One crate's scenarios, using the steps of contract `W`. Setting `UPDATE_EXPECT=1` rewrites the
 /// transcripts; review the diff like code.
 pub struct Corpus<A: Algorithm, W> {
-    folder: PathBuf,
+    directory: PathBuf,
     set: Set<A::Options>,
     words: PhantomData<W>,
 }
@@ -26,7 +26,7 @@ pub struct Corpus<A: Algorithm, W> {
 impl<A: Algorithm, W> fmt::Debug for Corpus<A, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Corpus")
-            .field("folder", &self.folder)
+            .field("directory", &self.directory)
             .finish_non_exhaustive()
     }
 }
@@ -37,14 +37,14 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
     #[must_use]
     pub fn new(crate_root: &str, set: Set<A::Options>) -> Self {
         Self {
-            folder: Path::new(crate_root).join("testdata"),
+            directory: Path::new(crate_root).join("testdata"),
             set,
             words: PhantomData,
         }
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(name).with_extension("txt")
+        self.directory.join(name).with_extension("txt")
     }
 
     /// Runs the scenario `name`, and compares its transcript with the one in its file.

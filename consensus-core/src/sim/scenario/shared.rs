@@ -5,10 +5,10 @@ use super::{Configure, ScenarioError, Words, play_with};
 use crate::Algorithm;
 
 macro_rules! scenarios {
-    ($folder:literal: $($name:ident)*) => {
+    ($directory:literal: $($name:ident)*) => {
         &[$((
             stringify!($name),
-            include_str!(concat!("../../../testdata/", $folder, "/", stringify!($name), ".txt")),
+            include_str!(concat!("../../../testdata/", $directory, "/", stringify!($name), ".txt")),
         )),*]
     };
 }

@@ -29,8 +29,8 @@ pub(crate) enum BootstrapDisks {
 pub enum DriverBug {
     /// The protocol is not told its disk, and applies membership entries of earlier disks to itself.
     OwnDiskNotSet,
-    /// A machine with shards says that it was readmitted, but not by which entries. A peer that
-    /// has missed the readmission cannot tell the new disk from an earlier one.
+    /// A machine with shards claims to be readmitted, but omits the indexes. A peer that has missed
+    /// the readmission cannot tell the new disk from an earlier one.
     ClaimWithoutIndexes,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct SeenMembership {
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) disk: OwnDisk,
-    /// As the node last had them; empty until it first starts on this disk.
+    /// The node's last rosters; empty until it first starts on this disk.
     pub(crate) rosters: Vec<Roster>,
     claim: Claim,
     /// The source of `rosters`: the protocol's version, or the service's membership.
@@ -75,8 +75,8 @@ pub(crate) struct Identities {
     pub(crate) nodes: Vec<Identity>,
     /// Memberships that decide entries, or may yet do so. The operator drops outdated ones.
     pub(crate) memberships: Vec<SeenMembership>,
-    /// Readmitted nodes that have just reached a membership from before their admission, and were
-    /// not taken yet.
+    /// Readmitted nodes that have just replayed a membership from before their admission. Drained
+    /// by the run.
     pub(crate) replaying: Vec<usize>,
     /// For each log, the index before which no membership is needed.
     settled: SortedMap<u16, Index>,
@@ -140,8 +140,8 @@ impl Identities {
         }
     }
 
-    /// Whether the node at `place` accepts `peer`, which is at the place `other`. Only a
-    /// peer that `is_up` is remembered.
+    /// Whether the node at `place` accepts `peer`, which is at `other`. The claim is remembered
+    /// only if the peer `is_up`.
     fn admits(&mut self, place: usize, other: usize, peer: NodeId, is_up: bool) -> bool {
         let [own, theirs] = (self.nodes.get_disjoint_mut([place, other])).expect("two nodes");
         let claim = &theirs.claim;

@@ -1,5 +1,5 @@
-//! Writing and syncing. A node goes on with its batches while a sync runs, so the next sync covers everything
-//! written meanwhile.
+//! Writing and syncing. A node keeps running batches during a sync, and the next sync covers
+//! everything written meanwhile.
 
 use super::{Due, World};
 use crate::{
@@ -59,14 +59,14 @@ impl<A: Algorithm> World<A> {
             return;
         }
         let node = &mut self.nodes[place];
-        if node.disk.is_wanting() {
+        if node.disk.needs_sync() {
             if node.disk.outstanding < self.settings.sync_depth {
                 self.start_sync(place);
             }
         } else if node.disk.is_dirty() && !node.lazy {
             node.lazy = true;
             let life = node.life;
-            let at = self.now + self.disk_chance.within(10_000_000..=100_000_000);
+            let at = self.now + self.disk_rng.within(10_000_000..=100_000_000);
             self.push(
                 at,
                 Due::Lazy {
@@ -81,7 +81,7 @@ impl<A: Algorithm> World<A> {
         let settings = &self.settings;
         let jitter = match settings.sync_jitter {
             0 => 0,
-            mean => self.disk_chance.exponential(mean),
+            mean => self.disk_rng.exponential(mean),
         };
         let node = &mut self.nodes[place];
         let at = self.now + settings.sync_least + jitter + node.disk.slower;
@@ -117,7 +117,7 @@ impl<A: Algorithm> World<A> {
         }
         let node = &mut self.nodes[place];
         if !self.by_hand
-            && node.disk.is_wanting()
+            && node.disk.needs_sync()
             && node.disk.outstanding < self.settings.sync_depth
             && node.process.is_some()
         {

@@ -1,58 +1,59 @@
-//! Hosts: they send each other signs of life, one a pair of nodes, and report nodes that sent none, as
-//! [`Protocol::may_rest`](crate::Protocol::may_rest) promises.
+//! Simulated hosts. They exchange one liveness probe per pair of nodes and report silent nodes, as
+//! [`Protocol::may_rest`](crate::Protocol::may_rest) requires.
 
 use super::{Due, World};
 use crate::{Algorithm, Boot, Input, NodeId, Violation};
 use alloc::{vec, vec::Vec};
 
-/// What one host knows of another.
+/// One host's liveness state for another host.
 #[derive(Clone, Copy, Debug)]
-struct Sign {
-    /// When the newest sign of life arrives.
+struct ProbeState {
+    /// The arrival time of the newest probe.
     heard: u64,
     /// The incarnation that sent it.
     boot: Boot,
-    /// How often the other one has been reported since it was last heard, and when.
+    /// How often the peer has been reported since it was last heard, and below, when.
     reports: u8,
     reported: u64,
 }
 
 pub(super) struct Host {
-    /// Nanoseconds between two signs.
+    /// Nanoseconds between two probes.
     every: u64,
-    /// A node that was silent for so long is reported.
+    /// A node that is silent for this long is reported.
     timeout: u64,
     /// By receiver and sender.
-    signs: Vec<Sign>,
-    /// The incarnation of each receiver: its memory begins with it.
+    probes: Vec<ProbeState>,
+    /// The incarnation of each receiver. A new one starts with fresh state.
     boots: Vec<Boot>,
-    /// What the last exchange has reported: to which place, and which node.
+    /// The reports of the last exchange: the receiver's index, and the unreachable node.
     reported: Vec<(usize, NodeId)>,
 }
 
 impl Host {
-    /// The next incarnation of a node is new to all, whatever its number.
+    /// Makes all hosts treat a node's next incarnation as new, whatever its boot number.
     pub(super) fn forget(&mut self, place: usize) {
         self.boots[place] = Boot(0);
-        let signs = self.signs.iter_mut().skip(place);
-        signs
+        let probes = self.probes.iter_mut().skip(place);
+        probes
             .step_by(self.boots.len())
             .for_each(|sign| sign.boot = Boot(0));
     }
 }
 
 impl<A: Algorithm> World<A> {
-    /// From now on, hosts keep the promises of [`Protocol::may_rest`](crate::Protocol::may_rest), and `prepare` is
-    /// called with the protocol of every node before it starts. Signs of life are no messages of the protocol, and
-    /// are not counted.
+    /// Makes the hosts meet the requirements of [`Protocol::may_rest`](crate::Protocol::may_rest),
+    /// and calls `prepare` with every node's protocol before it starts. Liveness probes are not
+    /// counted as messages.
     ///
     /// # Panics
-    /// When the algorithm declares no [time-out](Algorithm::timeouts) by which a lost node could be reported.
+    /// If the algorithm declares no [timeout](Algorithm::timeouts) after which a node could be
+    /// reported.
     pub fn host(&mut self, prepare: fn(&mut A)) {
         let timeouts = A::timeouts(&self.options).expect("a protocol that rests has a time-out");
         let timeout = timeouts.silence_max().as_nanos() as u64;
         let count = self.nodes.len();
-        let sign = Sign {
+        let sign = ProbeState {
             heard: self.now,
             boot: Boot(1),
             reports: 0,
@@ -62,25 +63,26 @@ impl<A: Algorithm> World<A> {
         self.host = Some(Host {
             every: (timeout / 4).max(1),
             timeout,
-            signs: vec![sign; count * count],
+            probes: vec![sign; count * count],
             boots: vec![Boot(1); count],
             reported: Vec::new(),
         });
-        self.push(self.now, Due::Signs);
+        self.push(self.now, Due::Probes);
     }
 
-    /// Whether its nodes may rest: on [hosts](Self::host) of their own, or on those of another group.
+    /// Whether nodes may quiesce, on their own [hosts](Self::host) or on those of another group.
     pub(crate) const fn may_rest(&self) -> bool {
-        self.host.is_some() || self.rest_after.is_some()
+        self.host.is_some() || self.quiesce_after.is_some()
     }
 
-    /// What the hosts have just reported, for the other groups on them: to which place, and which node.
+    /// Takes the hosts' latest reports, for their other groups: the receiver's index, and the
+    /// unreachable node.
     pub(crate) fn take_reported(&mut self) -> Vec<(usize, NodeId)> {
         let reported = self.host.as_mut().map(|host| &mut host.reported);
         reported.map(core::mem::take).unwrap_or_default()
     }
 
-    pub(super) fn exchange_signs(&mut self) -> Result<(), Violation> {
+    pub(super) fn exchange_probes(&mut self) -> Result<(), Violation> {
         let (now, count) = (self.now, self.nodes.len());
         // A host connects to any disk, and each of its groups admits peers by itself.
         let mut are_connected =
@@ -98,7 +100,7 @@ impl<A: Algorithm> World<A> {
             let is_new = core::mem::replace(&mut host.boots[to], receiver.boot) != receiver.boot;
             for from in (0..count).filter(|from| *from != to) {
                 let sender = &self.nodes[from];
-                let sign = &mut host.signs[to * count + from];
+                let sign = &mut host.probes[to * count + from];
                 if is_new {
                     (sign.heard, sign.boot, sign.reports) = (now, sender.boot, 0);
                 }
@@ -128,7 +130,7 @@ impl<A: Algorithm> World<A> {
             }
         }
         host.reported.clone_from(&lost);
-        self.push(now + every, Due::Signs);
+        self.push(now + every, Due::Probes);
         for (to, node) in lost {
             self.input(to, Input::Unreachable(node))?;
         }

@@ -1,4 +1,4 @@
-//! Messages under way between nodes.
+//! Messages in flight between nodes.
 
 use super::{Due, Flight, World};
 use crate::{Algorithm, Early, Input, Invariants, NodeId, Violation, Wire, sim::trace::What};
@@ -37,7 +37,7 @@ impl<A: Algorithm> World<A> {
             return Ok(());
         };
         if target == place {
-            // To oneself: free, and at once.
+            // A message to self is free and immediate.
             if let Some(process) = &mut self.nodes[place].process {
                 process.inbox.push(Input::Receive { from, message });
             }
@@ -147,7 +147,7 @@ impl<A: Algorithm> World<A> {
         flight
     }
 
-    /// A second copy of a message is under way.
+    /// Duplicates a message in flight.
     pub(crate) fn double(&mut self, place: u32) {
         if let Some(flight) = self.flights.get(place as usize).cloned().flatten() {
             let (id, kind) = (flight.id, flight.message.kind());
@@ -158,7 +158,7 @@ impl<A: Algorithm> World<A> {
         }
     }
 
-    /// Messages under way, in the order in which they were sent.
+    /// The messages in flight, in sending order.
     pub(crate) fn in_flight(&self) -> Vec<(u32, &Flight<A::Message>)> {
         let mut all: Vec<_> = self
             .flights

@@ -26,7 +26,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BinaryHeap, string::String, vec::Vec};
 use core::{cmp::Ordering, hash::Hasher, time::Duration};
 
-/// Purposes of draws.
+/// Identifiers of the independent random streams.
 pub(crate) mod purpose {
     pub(crate) const NETWORK: u64 = 1;
     pub(crate) const DISK: u64 = 2;
@@ -53,15 +53,15 @@ pub(crate) mod purpose {
 pub struct WorldConfig {
     /// The network.
     pub weather: NetworkConfig,
-    /// Nanoseconds that a sync takes at least.
+    /// Minimum duration of a sync, in nanoseconds.
     pub sync_least: u64,
-    /// Mean of the time beyond that.
+    /// Mean additional duration of a sync.
     pub sync_jitter: u64,
-    /// Syncs that may be under way at one node at once, at least one.
+    /// Maximum number of concurrent syncs per node; at least one.
     pub sync_depth: u32,
     /// How long a node gathers inputs before it starts a batch, in nanoseconds; zero: one batch per input.
     pub gather: u64,
-    /// Records are removed in segments of so many.
+    /// The number of records per segment, the unit of deletion.
     pub segment: u64,
     /// A node whose log has more records is asked to reclaim it; zero: never.
     pub reclaim: usize,
@@ -89,7 +89,7 @@ impl WorldConfig {
 /// An event that is due. Small, because the queue is the hot path.
 #[derive(Clone, Copy, Debug)]
 enum Due {
-    /// The message in this place arrives.
+    /// The message in this slot arrives.
     Arrive(u32),
     /// A node starts a batch.
     Run { node: u16, life: u32 },
@@ -99,10 +99,10 @@ enum Due {
     Synced { node: u16, life: u32, upto: u64 },
     /// A sync begins for records that no output waits for.
     Lazy { node: u16, life: u32 },
-    /// The snapshot in this place is kept, or moves on.
+    /// The snapshot transfer in this slot advances.
     Snapshot(u32),
-    /// Hosts send signs of life, and report nodes that sent none.
-    Signs,
+    /// Hosts send liveness probes, and report silent nodes.
+    Probes,
     /// A call that [`World::call_at`] requested.
     Call(u64),
 }
@@ -125,13 +125,13 @@ impl PartialOrd for Entry {
     }
 }
 impl Ord for Entry {
-    /// The heap gives its greatest: the earliest, and among equals the one scheduled first.
+    /// Reversed for the max-heap: the earliest entry first, with ties in scheduling order.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone)]
 pub(crate) struct Flight<M> {
     pub(crate) id: u64,
@@ -139,7 +139,7 @@ pub(crate) struct Flight<M> {
     pub(crate) to: u16,
     /// The world's time at which it left.
     pub(crate) sent: u64,
-    /// One of the two nodes has got another disk since.
+    /// The sender's or receiver's disk has been replaced since.
     pub(crate) is_void: bool,
     pub(crate) message: M,
 }
@@ -151,7 +151,7 @@ pub enum Step {
     Event,
     /// A call that [`World::call_at`] requested.
     Called(u64),
-    /// Nothing is due any more.
+    /// No event is scheduled.
     Idle,
 }
 
@@ -160,15 +160,15 @@ pub enum Step {
 pub struct Counts {
     /// Messages that left a node for another.
     pub messages: u64,
-    /// Their bytes, where they were counted.
+    /// Their encoded size, if messages are encoded.
     pub bytes: u64,
     /// Syncs that ended.
     pub syncs: u64,
     /// Records written.
     pub records: u64,
-    /// Those of them that were forced, or stood before one that was in the same batch.
+    /// Records that were forced, or preceded a forced one in the same batch.
     pub forced: u64,
-    /// Snapshots kept by their own node, and received from another.
+    /// The numbers of snapshots taken locally, and received from another node.
     pub snapshots: (u64, u64),
 }
 
@@ -179,7 +179,7 @@ impl Counts {
         self.combined(before, |now, before| now - before)
     }
 
-    /// The same without the counts of `others`, nothing below zero.
+    /// Subtracts the counts of `others`, saturating at zero.
     #[must_use]
     pub fn without(self, others: Self) -> Self {
         self.combined(others, u64::saturating_sub)
@@ -224,22 +224,22 @@ pub struct World<A: Algorithm> {
     messages: u64,
     out: Output<A>,
     bytes: Vec<u8>,
-    disk_chance: Chance,
-    snapshot_chance: Chance,
+    disk_rng: Chance,
+    snapshot_rng: Chance,
     transfers: Vec<Option<snapshots::SnapshotTransfer>>,
-    timer_chance: Chance,
+    timer_rng: Chance,
     hash: TraceHash,
     /// Names of message kinds seen so far.
     pub(crate) kinds: Vec<&'static str>,
     /// How many were sent of each.
     kind_counts: Vec<u64>,
-    /// Nothing moves by itself: the scenario moves messages, syncs and timers by name.
+    /// Manual mode: the scenario delivers each message, sync and timer explicitly.
     pub(crate) by_hand: bool,
     /// Events are passed to the services. Otherwise they are only kept in `told`.
     pub(crate) serve: bool,
-    /// Events reported to applications, where they are kept.
+    /// The events delivered to applications, if they are recorded.
     pub(crate) told: Option<Vec<(NodeId, A::Event)>>,
-    /// Clients' answers that were not taken yet.
+    /// Responses to clients that have not been taken yet.
     pub(crate) answers: Vec<(NodeId, CallId, Answer)>,
     pub(crate) counts: Counts,
     /// The same for each node, without snapshots.
@@ -249,13 +249,13 @@ pub struct World<A: Algorithm> {
     pub(crate) loses: (bool, bool),
     /// How often a crash has lost records, and torn them.
     pub(crate) losses: (u64, u64),
-    /// Draws crashes at the places that a state machine names; none: it does not crash there.
+    /// Decides on crashes at the points that a state machine marks. `None` disables them.
     pub(crate) crashes: Option<Chance>,
-    /// Nodes that stopped by themselves, because a sync failed or their state machine crashed, and were not taken yet.
+    /// Nodes that stopped because a sync failed or their state machine crashed. Drained by the run.
     pub(crate) stopped: Vec<(usize, FaultKind)>,
-    /// Nodes that meet the condition of a waiting fault, and were not taken yet.
+    /// Nodes that meet the condition of a waiting fault. Drained by the run.
     pub(crate) trapped: Vec<usize>,
-    /// Nodes whose disks have dropped old records, and were not taken yet.
+    /// Nodes whose disks have dropped old records. Drained by the run.
     pub(crate) shortened: Vec<usize>,
     pub(crate) trace: Option<Vec<TraceEvent>>,
     pub(crate) watch: Option<Watch<A>>,
@@ -263,8 +263,8 @@ pub struct World<A: Algorithm> {
     pub(crate) serves: Option<Serves<A>>,
     /// Called with the protocol of every node before its start.
     prepare: Option<fn(&mut A)>,
-    /// Nodes may rest after so many heartbeats without a request.
-    pub(crate) rest_after: Option<u8>,
+    /// Nodes may quiesce after this many idle heartbeats.
+    pub(crate) quiesce_after: Option<u8>,
     /// The memory limit of every node's replicated log.
     log_memory: usize,
     /// How often evicted entries were read back, at all nodes.
@@ -274,7 +274,7 @@ pub struct World<A: Algorithm> {
     expired: u64,
     /// None in runs without an operator, in which no node ever has another disk.
     pub(crate) identities: Option<Identities>,
-    /// Called with the protocol of every node before its start, whether or not it may rest.
+    /// Called with every node's protocol before its start, with or without quiescence.
     pub(crate) plant: Option<fn(&mut A)>,
     /// The nodes are replicas on machines that also run other groups.
     pub(crate) shares_machines: bool,
@@ -288,7 +288,7 @@ impl<A: Algorithm> World<A> {
     /// A cluster whose nodes are all down.
     ///
     /// # Errors
-    /// When the options do not fit the members.
+    /// If the options are invalid for these members.
     pub fn new(
         seed: u64,
         members: Members,
@@ -299,7 +299,7 @@ impl<A: Algorithm> World<A> {
         Self::founded_by(&founders, (seed, members), options, settings)
     }
 
-    /// A cluster in which only `founders` are members at first.
+    /// A cluster whose initial members are only `founders`.
     pub(crate) fn founded_by(
         founders: &Members,
         (seed, members): (u64, Members),
@@ -334,10 +334,10 @@ impl<A: Algorithm> World<A> {
             messages: 0,
             out: Output::default(),
             bytes: Vec::new(),
-            disk_chance: Chance::new(seed, purpose::DISK),
-            snapshot_chance: Chance::new(seed, purpose::SNAPSHOT),
+            disk_rng: Chance::new(seed, purpose::DISK),
+            snapshot_rng: Chance::new(seed, purpose::SNAPSHOT),
             transfers: Vec::new(),
-            timer_chance: Chance::new(seed, purpose::TIMER),
+            timer_rng: Chance::new(seed, purpose::TIMER),
             hash: TraceHash::default(),
             kinds: Vec::new(),
             kind_counts: Vec::new(),
@@ -357,7 +357,7 @@ impl<A: Algorithm> World<A> {
             watch: None,
             serves: None,
             prepare: None,
-            rest_after: None,
+            quiesce_after: None,
             log_memory: read_back::log_memory(seed),
             reads_back: 0,
             host: None,
@@ -435,15 +435,15 @@ impl<A: Algorithm> World<A> {
         self.expired
     }
 
-    /// The counts of one node: what it sent, synced and wrote. Zero for a node that is no member.
+    /// The counts of one node's messages, syncs and records. Zero for a non-member.
     #[must_use]
     pub fn counts_of(&self, node: NodeId) -> Counts {
         let place = self.members.position(node);
         place.map_or(Counts::default(), |place| self.by_node[place])
     }
 
-    /// Loses messages from `from` to `to` from now on, until [`mend`](Self::mend). No effect on nodes that
-    /// are no members.
+    /// Drops messages from `from` to `to` until [`mend`](Self::mend) is called. Has no effect on
+    /// non-members.
     pub fn cut(&mut self, from: NodeId, to: NodeId) {
         if let Some((from, to)) = self.link(from, to) {
             self.network.close(from, to);
@@ -466,19 +466,19 @@ impl<A: Algorithm> World<A> {
 
     /// The durations of timers are drawn from `chance` from now on.
     pub(crate) fn draw_timers(&mut self, chance: Chance) {
-        self.timer_chance = chance;
+        self.timer_rng = chance;
     }
 
     fn link(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
         Some((self.members.position(from)?, self.members.position(to)?))
     }
 
-    /// Clients' answers since the last call: the node, the call and its answer.
+    /// Takes the responses to clients since the last call, each with its node and call.
     pub fn take_answers(&mut self) -> Vec<(NodeId, CallId, Answer)> {
         core::mem::take(&mut self.answers)
     }
 
-    /// How many messages of a kind have left their nodes, including those to oneself.
+    /// The number of messages of a kind that were sent, including those to self.
     #[must_use]
     pub fn sent_of(&self, kind: &str) -> u64 {
         let known = self.kinds.iter().position(|known| *known == kind);
@@ -497,7 +497,7 @@ impl<A: Algorithm> World<A> {
         self.told.as_mut().map(core::mem::take).unwrap_or_default()
     }
 
-    /// A node's protocol; none while it is down.
+    /// A node's protocol; `None` while it is down.
     #[must_use]
     pub fn protocol(&self, node: NodeId) -> Option<&A> {
         let place = self.members.position(node)?;
@@ -593,7 +593,7 @@ impl<A: Algorithm> World<A> {
                 }
             }
             Due::Snapshot(place) => self.snapshot_due(place)?,
-            Due::Signs => self.exchange_signs()?,
+            Due::Probes => self.exchange_probes()?,
             Due::Call(what) => {
                 self.hash.write_u64(what);
                 return Ok(Step::Called(what));

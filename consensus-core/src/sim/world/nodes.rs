@@ -16,11 +16,11 @@ use alloc::format;
 use core::hash::Hasher;
 
 impl<A: Algorithm> World<A> {
-    /// Starts a node from the records on its disk. Returns whether it started: not when it runs already,
-    /// when its disk is damaged, or when an operator keeps it down.
+    /// Starts a node from the records on its disk. Returns false if it is already running, its disk
+    /// is damaged, or an operator keeps it down.
     ///
     /// # Errors
-    /// The property that these records violate, or that the node cannot start from a legal disk.
+    /// A property that these records violate, or a failure to recover from a valid disk.
     pub fn start(&mut self, place: usize) -> Result<bool, Violation> {
         let node = &mut self.nodes[place];
         if node.process.is_some() || node.disk.damage.is_some() || node.is_held {
@@ -28,7 +28,8 @@ impl<A: Algorithm> World<A> {
         }
         node.boot = Boot(node.boot.0 + 1);
         node.life += 1;
-        // What they hold of the application's goes with the process: its next life may need it, such as a locked file.
+        // Drop the old process's snapshot readers. They may hold a resource that the new process
+        // needs, such as a file lock.
         for transfer in self.transfers.iter_mut().flatten() {
             transfer.crashed(place);
         }
@@ -51,7 +52,7 @@ impl<A: Algorithm> World<A> {
         if let Some(prepare) = &self.prepare {
             prepare(&mut protocol);
         }
-        if let Some(after) = self.rest_after {
+        if let Some(after) = self.quiesce_after {
             protocol.may_rest(after);
         }
         if let Some(plant) = &self.plant {
@@ -83,7 +84,7 @@ impl<A: Algorithm> World<A> {
         Ok(true)
     }
 
-    /// Ends a process at once. Returns whether it was running.
+    /// Kills a process. Returns whether it was running.
     pub fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool {
         let node = &mut self.nodes[place];
         if node.process.take().is_none() {
@@ -91,7 +92,7 @@ impl<A: Algorithm> World<A> {
         }
         node.life += 1;
         let (loses, tears) = self.loses;
-        let keep = keep.unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_chance, loses, tears));
+        let keep = keep.unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, loses, tears));
         let loss = node.disk.crash(keep);
         if loss.lost > 0 {
             if loss.kept > 0 {
@@ -158,7 +159,7 @@ impl<A: Algorithm> World<A> {
         }
         let now = node.clock.read(self.now);
         let (service, outbox) = process.service();
-        // Its requests stay in the outbox until the node runs: calls that come meanwhile join them.
+        // The requests stay in the outbox until the node runs, so that later calls join the batch.
         service.call(now, call, outbox);
         self.ready(place)?;
         Ok(true)
@@ -170,7 +171,7 @@ impl<A: Algorithm> World<A> {
         process.is_some_and(|process| process.service().0.only_reads(call))
     }
 
-    /// An operator's request reaches a node now. One that is down answers nothing.
+    /// Delivers an operator's request to a node. A node that is down never responds.
     pub(crate) fn manage(
         &mut self,
         place: usize,
@@ -217,7 +218,7 @@ impl<A: Algorithm> World<A> {
         Ok(true)
     }
 
-    /// Passes the service's requests to the protocol, and its answers to the clients.
+    /// Passes the service's requests to the protocol, and its responses to the clients.
     pub(super) fn serviced(&mut self, place: usize) {
         let Self {
             nodes,
@@ -311,8 +312,8 @@ impl<A: Algorithm> World<A> {
         let mut out = core::mem::take(&mut self.out);
         let Self {
             nodes,
-            timer_chance,
-            disk_chance: _,
+            timer_rng,
+            disk_rng: _,
             invariants,
             ..
         } = self;
@@ -323,7 +324,7 @@ impl<A: Algorithm> World<A> {
         process.batch(now, &mut out);
         for (timer, range) in process.stepper.take_timers() {
             match range {
-                Some(range) => process.timers.set(timer, now + timer_chance.span(range)),
+                Some(range) => process.timers.set(timer, now + timer_rng.span(range)),
                 None => process.timers.cancel(timer),
             }
         }
@@ -397,7 +398,7 @@ impl<A: Algorithm> World<A> {
         Ok(())
     }
 
-    /// A node's state machine has crashed at a place that it named.
+    /// Handles a crash at a point that the node's state machine marked.
     pub(super) fn crashed_inside(&mut self, place: usize) {
         self.note(Some(place), || {
             What::Fault("kill in the midst of its state machine's work".into())

@@ -22,14 +22,14 @@ fn cannot_start(detail: String) -> Violation {
 }
 
 impl<A: Algorithm> World<A> {
-    /// Ends a node, for good unless it gets [another disk](Self::replace_disk).
+    /// Kills a node permanently, unless it gets [another disk](Self::replace_disk).
     pub(crate) fn destroy(&mut self, place: usize) {
         self.crash(place, None);
         self.nodes[place].disk.damage = Some(FaultKind::Wipe);
         self.note(Some(place), || What::Note("its disk is destroyed".into()));
     }
 
-    /// Ends a node. It does not start before it is [released](Self::release).
+    /// Kills a node, and keeps it down until it is [released](Self::release).
     pub(crate) fn hold(&mut self, place: usize) {
         self.crash(place, None);
         self.nodes[place].is_held = true;
@@ -72,18 +72,18 @@ impl<A: Algorithm> World<A> {
 
     /// Empties a node's disk. Returns whether its machine is up, so that it may start again.
     fn erase(&mut self, place: usize) -> bool {
-        // Faults of the machine go on. Groups that share a log also share its numbering.
+        // The machine's faults persist. Groups that share a log keep their LSNs.
         let was_up = self.crash(place, Some(Keep::All));
         let node = &mut self.nodes[place];
         node.disk.erase(self.shares_machines);
         if !self.shares_machines {
-            // The counter of starts was on the disk.
+            // The boot number was on the disk.
             node.boot = Boot(0);
             if let Some(host) = &mut self.host {
                 host.forget(place);
             }
         }
-        // Its messages have ended with its connections.
+        // Its messages in flight are lost with its connections.
         let flights = self.flights.iter_mut().flatten();
         let of_node = |end: u16| usize::from(end) == place;
         for flight in flights.filter(|flight| of_node(flight.from) || of_node(flight.to)) {

@@ -1,5 +1,5 @@
-//! Snapshots in the simulator: kept on the nodes' disks, and moved between nodes apart from the protocol's
-//! messages.
+//! Snapshots in the simulator: stored on the nodes' disks, and transferred separately from the
+//! protocol's messages.
 
 use super::{Due, World};
 use crate::{
@@ -17,14 +17,15 @@ pub(super) struct SnapshotTransfer {
     /// The `life` numbers of both ends: a crash of either one ends the transfer, and leaves nothing behind.
     lives: (u32, u32),
     file: File,
-    /// What is still to be read of a node's own state, which goes on meanwhile as at a real node.
+    /// The unread chunks of a local snapshot. The state keeps changing meanwhile, as on a real
+    /// node.
     unread: Option<Chunks>,
-    /// Pieces that are still to be moved.
+    /// The number of pieces left to transfer.
     left: u64,
 }
 
 impl SnapshotTransfer {
-    /// The process at `place` has ended.
+    /// Handles the crash of the process at `place`.
     pub(super) fn crashed(&mut self, place: usize) {
         if self.from == place {
             self.unread = None;
@@ -32,11 +33,11 @@ impl SnapshotTransfer {
     }
 }
 
-/// The greatest number of pieces that a snapshot is moved in.
+/// The maximum number of pieces per transfer.
 const PIECES: u64 = 12;
 
 impl<A: Algorithm> World<A> {
-    /// Carries out the snapshot orders of a service.
+    /// Executes a service's snapshot requests.
     pub(super) fn snapshot_orders(&mut self, place: usize) {
         let Some(process) = &mut self.nodes[place].process else {
             return;
@@ -105,7 +106,7 @@ impl<A: Algorithm> World<A> {
             lives: (self.nodes[from].life, self.nodes[to].life),
             file,
             unread,
-            left: self.snapshot_chance.within(1..=PIECES),
+            left: self.snapshot_rng.within(1..=PIECES),
         };
         let free = self.transfers.iter().position(Option::is_none);
         let place = free.unwrap_or_else(|| {
@@ -117,7 +118,7 @@ impl<A: Algorithm> World<A> {
     }
 
     fn snapshot_later(&mut self, place: usize) {
-        let at = self.now + 1 + self.snapshot_chance.exponential(20_000_000);
+        let at = self.now + 1 + self.snapshot_rng.exponential(20_000_000);
         self.push(at, Due::Snapshot(place as u32));
     }
 

@@ -67,30 +67,30 @@ impl Backup {
         })
     }
 
-    /// Verifies the snapshot that `manifest` describes in `folder`, the snapshot directory of a
+    /// Verifies the snapshot that `manifest` describes in `snapshot_dir`, the snapshot directory of a
     /// stopped node. It may be a checkpoint. Modifies nothing.
     ///
     /// # Errors
     /// The same as [`verify`](Self::verify).
-    pub fn in_folder(folder: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
-        let file = folder.join(super::name(manifest, super::WHOLE));
+    pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
+        let file = snapshot_dir.join(super::name(manifest, super::WHOLE));
         let opened = File::open(&file).map_err(io_error("open", &file))?;
         let found = Self::verify_any(opened, &file)?;
         if (found.manifest.id, found.manifest.index) == (manifest.id, manifest.index) {
             return Ok(found);
         }
         Err(SnapshotError::Missing {
-            dir: folder.to_owned(),
+            dir: snapshot_dir.to_owned(),
             id: manifest.id,
         })
     }
 
-    /// The newest intact, self-contained snapshot in `folder`, the snapshot directory of a stopped
+    /// The newest intact, self-contained snapshot in `snapshot_dir`, the snapshot directory of a stopped
     /// node. This is the state that remains if its log is unreadable. Returns `None` if there is
     /// none or the directory cannot be read. Modifies nothing.
     #[must_use]
-    pub fn newest_in(folder: &Path) -> Option<Self> {
-        let entries = fs::read_dir(folder).ok()?;
+    pub fn newest_in(snapshot_dir: &Path) -> Option<Self> {
+        let entries = fs::read_dir(snapshot_dir).ok()?;
         let snapshot = |entry: io::Result<fs::DirEntry>| {
             let file = entry.ok()?.path();
             let (index, _) = super::place_of(file.file_stem()?.to_str()?)?;

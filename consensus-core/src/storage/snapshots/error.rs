@@ -10,7 +10,7 @@ use std::{format, io, path::PathBuf, string::String, string::ToString};
 pub enum SnapshotError {
     /// The file does not exist: it was deleted or never stored here.
     #[error(
-        "{} holds no snapshot {:032x}, on which the log rests; put the file back, or let the node rejoin as a new one",
+        "{} holds no snapshot {:032x}, on which the log depends; put the file back, or let the node rejoin as a new one",
         dir.display(),
         id.0
     )]
@@ -57,7 +57,7 @@ pub enum SnapshotError {
         file: PathBuf,
     },
     /// The write was cancelled. No partial file is left.
-    #[error("{} was not finished: its node has ended", file.display())]
+    #[error("{} was not finished: its node has stopped", file.display())]
     Stopped {
         /// The file.
         file: PathBuf,

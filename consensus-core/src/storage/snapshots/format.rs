@@ -112,7 +112,7 @@ impl<'a> Writer<'a> {
                 return stopped();
             }
             let length = u32::try_from(chunk.len()).unwrap_or(END);
-            assert!(length < END, "a chunk of a snapshot has below 4 GiB");
+            assert!(length < END, "a snapshot chunk must be smaller than 4 GiB");
             self.buffer.extend_from_slice(&length.to_le_bytes());
             let crc = frame_crc(number, length, &chunk);
             self.buffer.extend_from_slice(&crc.to_le_bytes());
@@ -285,7 +285,7 @@ impl Scanner {
                 Piece::Chunk(_) => {}
                 Piece::End(manifest) if manifest.id == id => return Ok(manifest),
                 Piece::End(_) => {
-                    return Err(self.damaged(0, "it is another snapshot than its name says"));
+                    return Err(self.damaged(0, "its contents do not match its file name"));
                 }
             }
         }
@@ -315,7 +315,7 @@ impl Scanner {
         }
         let chunk = self.take(length as usize)?;
         if frame_crc(self.number, length, &chunk) != crc {
-            return Err(self.damaged(begin, "a chunk's checksum does not hold"));
+            return Err(self.damaged(begin, "a chunk's checksum is wrong"));
         }
         self.number += 1;
         Ok(Piece::Chunk(chunk))
@@ -326,7 +326,7 @@ impl Scanner {
         let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]);
         let end = self.take(length as usize)?;
         if frame_crc(u64::MAX, length, &end) != crc {
-            return Err(self.damaged(begin, "the checksum of its end does not hold"));
+            return Err(self.damaged(begin, "the checksum of its trailer is wrong"));
         }
         let mut input = Decoder::new(end);
         let manifest = Manifest::take(&mut input);
@@ -339,7 +339,7 @@ impl Scanner {
                 manifest.size = self.length;
                 Ok(manifest)
             }
-            _ => Err(self.damaged(begin, "its end does not fit what is before")),
+            _ => Err(self.damaged(begin, "its trailer does not match its contents")),
         }
     }
 

@@ -68,7 +68,7 @@ impl Incoming {
             return Err(SnapshotError::Damaged {
                 file: self.path.clone(),
                 offset: self.manifest.size,
-                what: "more bytes come than were announced",
+                what: "more bytes arrived than were announced",
             });
         }
         write_all(&*self.file, bytes, self.at).map_err(io_error("write", &self.path))?;

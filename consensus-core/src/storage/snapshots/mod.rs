@@ -446,7 +446,7 @@ impl SnapshotStore {
                     Err(SnapshotError::Damaged {
                         file: path.clone(),
                         offset: 0,
-                        what: "it is another snapshot than was announced",
+                        what: "it is not the snapshot that was announced",
                     })
                 }
             });

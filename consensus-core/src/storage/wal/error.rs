@@ -1,4 +1,4 @@
-//! Errors of formatting and opening a log. Each names the file and what to do.
+//! Errors from formatting and opening a log. Each names the file and the remedy.
 
 use crate::{GroupId, Lsn};
 use std::{
@@ -7,57 +7,57 @@ use std::{
     string::{String, ToString},
 };
 
-/// A folder was not formatted.
+/// Why a directory was not formatted.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// The folder holds something already, perhaps a log. Formatting it would make a new disk of
-    /// it. Choose another folder, or empty this one if the node it belonged to is gone for good.
+    /// The directory is not empty and may contain a log, which formatting would discard. Choose
+    /// another directory, or empty this one if its node is permanently gone.
     #[error(
-        "{} is not empty (it holds {found}); format another folder, or empty this one if what it held is given up",
+        "{} is not empty (it holds {found}); format another directory, or empty this one if its contents are no longer needed",
         dir.display()
     )]
     NotEmpty {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// One of the names in it.
+        /// One of its entries.
         found: String,
     },
-    /// The system refused.
+    /// An I/O error.
     #[error("{operation} of {} failed", file.display())]
     Io {
         /// `create`, `write`, `sync`, …
         operation: &'static str,
-        /// Of which file.
+        /// The file.
         file: PathBuf,
-        /// The system's words.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// A log was not opened. Nothing has been changed, unless the error is [`OpenError::Io`] or
+/// Why a log was not opened. Nothing was changed, unless the error is [`OpenError::Io`] or
 /// [`OpenError::Full`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// There is no log. An empty folder is never formatted on the way: a node whose disk was lost
-    /// must not come back as if it had promised nothing.
+    /// There is no log. An empty directory is never formatted implicitly, because a node that lost
+    /// its disk must not return as if it had promised nothing.
     #[error(
         "{} holds no log; format it if this node is new, never if it has taken part before",
         dir.display()
     )]
     NotFormatted {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// Another process has the log open, or another part of this one: also a start that was given up and still reads the log,
-    /// and a node that was dropped and has not ended yet.
+    /// The log is open in another process or in this one. That includes a cancelled start that is
+    /// still reading the log, and a dropped node that has not stopped yet.
     #[error(
         "{} is open elsewhere; stop the other process first, or wait for a start or a node that this process has dropped",
         dir.display()
     )]
     Locked {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// The file belongs to another cluster, node or disk.
@@ -66,19 +66,19 @@ pub enum OpenError {
         file.display()
     )]
     Foreign {
-        /// Which file.
+        /// The file.
         file: PathBuf,
         /// `cluster`, `node` or `disk`.
         what: &'static str,
-        /// As configured, or as the identity file says.
+        /// The value from the configuration or the identity file.
         expected: String,
-        /// As found.
+        /// The value in the file.
         found: String,
     },
-    /// Something that was acknowledged cannot be read. Never cut.
+    /// Acknowledged data is unreadable. The log is never truncated in this case.
     #[error(transparent)]
     Damaged(#[from] Damage),
-    /// A segment is gone.
+    /// A segment is missing.
     #[error(
         "{} is missing: {why}; put it back, or let the node rejoin as a new one",
         file.display()
@@ -86,18 +86,18 @@ pub enum OpenError {
     MissingSegment {
         /// The missing file.
         file: PathBuf,
-        /// What says that it must exist.
+        /// The evidence that it must exist.
         why: &'static str,
     },
-    /// A file is older than the rest of the log: an operator restored a backup of a part.
+    /// A file is older than the rest of the log, as after a partial restore from a backup.
     #[error(
         "{} is an older copy: {why}; put the newest copy back, or let the node rejoin as a new one",
         file.display()
     )]
     OlderCopy {
-        /// Which file.
+        /// The file.
         file: PathBuf,
-        /// What shows it.
+        /// The evidence.
         why: String,
     },
     /// Written by a newer release.
@@ -106,35 +106,36 @@ pub enum OpenError {
         file.display()
     )]
     Version {
-        /// Which file.
+        /// The file.
         file: PathBuf,
         /// The version found.
         found: u16,
-        /// The newest that this build knows.
+        /// The newest version that this build supports.
         known: u16,
     },
-    /// There is no room for the first segment of this run, or for the last records of a group. Nothing is lost.
+    /// There is no space for this boot's first segment, or for the last records of a group. Nothing
+    /// is lost.
     #[error(
         "the disk under {} is full: make room and start the node again, nothing is lost",
         dir.display()
     )]
     Full {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// The system refused.
+    /// An I/O error.
     #[error("{operation} of {} failed", file.display())]
     Io {
         /// `read`, `create`, …
         operation: &'static str,
-        /// Of which file.
+        /// The file.
         file: PathBuf,
-        /// The system's words.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Damage at or below a seal: what lay here was acknowledged.
+/// Corruption in a sealed part of the log, whose records were acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "{} is damaged at byte {offset}: {what}{}; nothing was cut: restore the file, or let the node rejoin as a new one",
@@ -142,14 +143,14 @@ pub enum OpenError {
     lost.map_or_else(String::new, |(group, lsn)| std::format!(", first lost record {lsn} of group {group}"))
 )]
 pub struct Damage {
-    /// Which file.
+    /// The file.
     pub file: PathBuf,
-    /// The first damaged group's place, in bytes from the start of the file.
+    /// The byte offset of the first corrupt write group.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the corruption.
     pub what: String,
-    /// The first record that can no longer be read, when later groups show which; none when no
-    /// record of the log is lost (the file of identity, a mere seal).
+    /// The first unreadable record, if later write groups identify it. `None` if no record is lost,
+    /// as with the identity file or an empty seal.
     pub lost: Option<(GroupId, Lsn)>,
 }
 
@@ -164,7 +165,7 @@ impl Damage {
     }
 }
 
-/// For `map_err`: an operation on a file that failed while opening.
+/// For `map_err`: wraps the error of a file operation during open.
 pub(super) fn io_error(
     operation: &'static str,
     file: impl Into<PathBuf>,

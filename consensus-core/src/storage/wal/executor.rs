@@ -63,7 +63,7 @@ impl Executor {
     /// Waits for a writer that has been told to stop.
     pub(super) fn join(self) {
         match self {
-            // A panic on that thread has been printed there.
+            // The writer thread has already printed its panic, if any.
             Self::Thread(thread) => drop(thread.join()),
             Self::Simulated(task) => while !task.step(true) {},
         }

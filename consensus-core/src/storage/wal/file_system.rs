@@ -16,31 +16,31 @@ use std::{
     vec::Vec,
 };
 
-/// A folder of files.
+/// The file operations that the log needs.
 ///
-/// What a crash may do, between two calls of [`LogFile::sync`] on a file: keep any subset of the
-/// sectors written, in any order, and of the changes of length. Names ([`create`](Self::create),
-/// [`rename`](Self::rename), [`remove`](Self::remove)) last once
+/// Crash model: of the sector writes and length changes since the last [`LogFile::sync`], any
+/// subset may survive, in any order. Directory changes ([`create`](Self::create),
+/// [`rename`](Self::rename), [`remove`](Self::remove)) are durable once
 /// [`sync_dir`](Self::sync_dir) has returned.
 pub trait FileSystem: Send + Sync + 'static {
-    /// Makes a folder and those above it. One that exists is no error.
+    /// Creates a directory and its parents. Succeeds if it exists.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
-    /// The names in a folder, in any order.
+    /// Lists the names in a directory, in any order.
     ///
     /// # Errors
-    /// `NotFound` when there is no such folder.
+    /// `NotFound` if the directory does not exist.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// A whole file.
+    /// Reads a whole file.
     ///
     /// # Errors
-    /// `FileTooLarge` when it has over `limit` bytes; nothing of that size is allocated then.
+    /// `FileTooLarge`, without allocating, if it exceeds `limit` bytes.
     fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>>;
-    /// A whole file, and where the last part of it ends that was ever written: all after that is zero. Room that is
-    /// set aside is most of a small log, and to look at it takes longer than all else at a start. The default says
-    /// that everything was written.
+    /// Reads a whole file, and returns an offset after which it was never written and is all zeros.
+    /// Most of a small log is preallocated space, and scanning that would dominate startup time.
+    /// The default returns the file's length.
     ///
     /// # Errors
     /// As [`read`](Self::read).
@@ -49,65 +49,67 @@ pub trait FileSystem: Send + Sync + 'static {
         let written = bytes.len();
         Ok((bytes, written))
     }
-    /// An empty file under this name, whatever was there.
+    /// Creates an empty file, replacing any existing one.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>>;
-    /// A file that exists.
+    /// Opens an existing file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>>;
-    /// A file that exists, for writes that bypass the page cache (`O_DIRECT`). Their offsets, lengths and addresses are
-    /// multiples of 4,096, and a [`sync`](LogFile::sync) of the same file, however that was opened, makes them durable. None,
-    /// the default, where that cannot be done.
+    /// Opens an existing file for writes that bypass the page cache (`O_DIRECT`). Their offsets,
+    /// lengths and addresses are multiples of 4,096, and a [`sync`](LogFile::sync) through any
+    /// handle of the file makes them durable. Returns `None` if unsupported, which is the default.
     fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
         let _ = file;
         None
     }
-    /// Moves a file, over whatever has that name.
+    /// Renames a file, replacing any file at `to`.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Deletes a file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn remove(&self, file: &Path) -> io::Result<()>;
-    /// Makes the names in a folder durable.
+    /// Makes a directory's entries durable.
     ///
     /// # Errors
-    /// The system's; the names are in doubt then.
+    /// Any I/O error, after which their durability is unknown.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Locks a file, which is made when it does not exist, until the value is dropped or the
-    /// process ends. None when another holder has it.
+    /// Locks a file, creating it if necessary, until the guard is dropped or the process exits.
+    /// Returns `None` if it is already locked.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>>;
-    /// The same for a folder itself, which cannot be lost while its files stay. The default locks nothing.
+    /// Like [`lock`](Self::lock), for a directory. Unlike a lock file, it cannot be deleted while
+    /// the log's files remain. The default locks nothing.
     ///
     /// # Errors
-    /// The system's: some file systems lock no folders.
+    /// Any I/O error. Some file systems cannot lock directories.
     fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
         let _ = dir;
         Ok(Some(Box::new(())))
     }
-    /// How many bytes the whole file system under a folder can hold, free or not. None, the default,
-    /// where that is not known: then it is taken for large.
+    /// The total size in bytes of the file system that contains `dir`. `None`, the default, means
+    /// unknown and is treated as large.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn capacity(&self, dir: &Path) -> io::Result<Option<u64>> {
         let _ = dir;
         Ok(None)
     }
-    /// How many bytes more it can hold. None, the default, where that is not known: then as many as are wanted.
+    /// The free bytes of that file system. `None`, the default, means unknown and is treated as
+    /// unlimited.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn free(&self, dir: &Path) -> io::Result<Option<u64>> {
         let _ = dir;
         Ok(None)
@@ -116,56 +118,58 @@ pub trait FileSystem: Send + Sync + 'static {
 
 /// An open file.
 pub trait LogFile: Send {
-    /// Reads some bytes from `offset` on and returns how many: zero at the end of the file alone.
+    /// Reads at `offset` and returns the number of bytes read, which is zero only at the end of the
+    /// file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// How long the file is, in bytes.
+    /// The file's length in bytes.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn length(&self) -> io::Result<u64>;
-    /// Writes some of `bytes` at `offset` and returns how many: may be fewer.
+    /// Writes at `offset` and returns the number of bytes written, which may be short.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room; after any other the log is not written again in this process.
+    /// `StorageFull` if there is no space. After any other error, this process stops writing the
+    /// log.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
-    /// Makes what was written durable, the length too.
+    /// Makes the written data and the length durable.
     ///
     /// # Errors
-    /// Any: what was written is in doubt for ever.
+    /// After any error, it is permanently unknown which writes are durable.
     fn sync(&self) -> io::Result<()>;
-    /// Grows the file to `length` zero bytes, with their room on disk where the system can.
+    /// Extends the file with zeros to `length`, preallocating the space where supported.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room.
+    /// `StorageFull` if there is no space.
     fn allocate(&self, length: u64) -> io::Result<()>;
-    /// Cuts the file.
+    /// Truncates the file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn set_len(&self, length: u64) -> io::Result<()>;
     /// Whether `path` still names this open file. It does not after the file, or a directory above
     /// it, was deleted, moved or replaced. The default, for files that no other program can touch,
     /// returns true.
     ///
     /// # Errors
-    /// The system's, when it cannot tell.
+    /// Any I/O error that prevents the comparison.
     fn is_at(&self, path: &Path) -> io::Result<bool> {
         let _ = path;
         Ok(true)
     }
 }
 
-/// The operating system's files. Those that it makes are readable by their owner alone, whatever the
-/// process' umask is: the log and the snapshots hold what users have stored.
+/// The operating system's file system. New files are readable only by their owner, regardless of
+/// the umask, because the log and the snapshots contain user data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFileSystem;
 
 impl FileSystem for RealFileSystem {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        // A folder that exists keeps the mode that its owner has chosen.
+        // An existing directory keeps its mode.
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -191,7 +195,7 @@ impl FileSystem for RealFileSystem {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         let length = usize::try_from(length).map_err(io::Error::other)?;
-        // What was set aside and never written is most of a log's newest file.
+        // Skip the preallocated, unwritten space, which is most of a log's newest file.
         #[cfg(target_os = "linux")]
         if let Some(read) = read_data(&file, length, |to| rustix::fs::seek(&file, to))? {
             return Ok(read);
@@ -214,8 +218,8 @@ impl FileSystem for RealFileSystem {
         Ok(Box::new(RealFile(file)))
     }
 
-    /// Only where the file system says what it needs for that, as ext4 and XFS do from Linux 6.1 on. Others accept the flag,
-    /// and make anything of it.
+    /// Only if the file system reports its direct I/O alignment, as ext4 and XFS do since Linux
+    /// 6.1. Others accept the flag with unspecified behaviour.
     #[cfg(target_os = "linux")]
     fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
         use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
@@ -223,7 +227,7 @@ impl FileSystem for RealFileSystem {
         let file = open(file, flags, Mode::empty()).ok()?;
         let needs = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
         let is_told = needs.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
-        // Zero means that it cannot.
+        // An alignment of zero means that direct I/O is unsupported.
         let is_met =
             |alignment: u32| crate::storage::direct::BLOCK.is_multiple_of(alignment.into());
         (is_told && is_met(needs.stx_dio_mem_align) && is_met(needs.stx_dio_offset_align))
@@ -258,7 +262,7 @@ impl FileSystem for RealFileSystem {
 
     fn capacity(&self, dir: &Path) -> io::Result<Option<u64>> {
         let found = rustix::fs::statvfs(dir)?;
-        // Some file systems on a network report zero.
+        // Some network file systems report zero.
         Ok(Some(found.f_blocks.saturating_mul(found.f_frsize)).filter(|bytes| *bytes > 0))
     }
 
@@ -277,25 +281,26 @@ fn try_lock(file: File) -> io::Result<Option<Box<dyn Send>>> {
     }
 }
 
-/// What is read at the beginning of each hole, to see whether it is one.
+/// Bytes read at the start of each reported hole, to verify that it is one.
 #[cfg(target_os = "linux")]
 const PROBE: u64 = 64 << 10;
 
-/// The first `length` bytes of a file, of which only those are read that were ever written: the others are
-/// zero. And where those end. None when the file system cannot distinguish them; then the file is at its start again.
-/// `seek` is the system's, for this file.
+/// Reads the first `length` bytes of a sparse file, skipping its holes, and also returns where the
+/// data ends. Returns `None`, with the file rewound, if the file system cannot report holes. `seek`
+/// is `lseek` on this file.
 ///
-/// Some versions of ZFS report a hole where data is that they have not written out yet (openzfs/zfs#15526). Believed, that
-/// would cut off acknowledged records.
+/// Some ZFS versions report data that is not yet written back as a hole (openzfs/zfs#15526).
+/// Trusting that would truncate acknowledged records.
 #[cfg(target_os = "linux")]
 fn read_data(
     file: &File,
     length: usize,
     seek: impl Fn(SeekFrom) -> rustix::io::Result<u64>,
 ) -> io::Result<Option<(Vec<u8>, usize)>> {
-    // Any other error is one of the disk: read on from there, the file would look damaged.
+    // Any other error is a disk error. Reading on from that position would make the file look
+    // corrupt.
     let cannot = |error| matches!(error, Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS);
-    // The system gives the room page by page, as it is used.
+    // The kernel maps these zero pages lazily.
     let mut bytes = std::vec![0; length];
     let end = length as u64;
     let (mut at, mut written) = (0, 0);
@@ -314,7 +319,8 @@ fn read_data(
             Err(error) => return Err(error.into()),
         };
         if data > at || hole < end {
-            // Pages that were read ahead count as data, and reading those reads further ahead: so all the room would be read.
+            // Disable readahead. Cached pages count as data, and reading them triggers more
+            // readahead, so the whole preallocated space would be read.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
         }
         let probe = &mut bytes[at as usize..data.min(at + PROBE) as usize];
@@ -368,14 +374,14 @@ impl LogFile for RealFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        // A file system in memory gives everything back when a signal interrupts it. Where signals come
-        // faster than it can allocate, it goes without.
+        // tmpfs undoes the whole allocation when a signal interrupts it. If signals keep arriving
+        // faster than it can allocate, skip preallocation.
         #[cfg(target_os = "linux")]
         for _ in 0..ALLOCATIONS_TRIED {
             match rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), 0, length) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
-                // Some file systems cannot: there a full disk shows later, at the write.
+                // Without preallocation, a full disk is detected later, at the write.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -398,7 +404,7 @@ impl LogFile for RealFile {
     }
 }
 
-/// Writes all of `bytes`, however few the system takes at a time.
+/// Writes all of `bytes`, retrying short writes.
 pub(in crate::storage) fn write_all(
     file: &dyn LogFile,
     mut bytes: &[u8],
@@ -417,8 +423,8 @@ pub(in crate::storage) fn write_all(
     Ok(())
 }
 
-/// Where the last byte that is not zero ends. Compares whole pieces: byte by byte, the room that is set
-/// aside for a log takes seconds in a build without optimisation.
+/// The length of `bytes` without trailing zeros. Compares whole chunks, because a bytewise scan of
+/// the preallocated space takes seconds in a debug build.
 pub(super) fn used(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
@@ -434,7 +440,7 @@ pub(super) fn used(bytes: &[u8]) -> usize {
     0
 }
 
-/// Whether this means that there is no room, now.
+/// Whether `error` means that the disk is currently full.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -448,18 +454,20 @@ mod tests {
     use core::cell::Cell;
     use std::io::Write as _;
 
-    /// A file that is read in full whichever way, for it has no holes.
+    /// A small file without holes.
     fn file(name: &str) -> File {
         let path = std::env::temp_dir().join(std::format!("wal-{name}-{}", std::process::id()));
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
-        let mut file = options.open(&path).expect("the folder is for such files");
+        let mut file = options
+            .open(&path)
+            .expect("the temporary directory is writable");
         fs::remove_file(path).expect("it was made just now");
         file.write_all(b"a log").expect("there is room");
         file
     }
 
-    /// A restart read 64 MiB of zeros, which took a quarter of a second.
+    /// Regression: a restart read 64 MiB of zeros, which took a quarter of a second.
     #[test]
     fn the_room_behind_a_log_that_is_not_in_memory_is_not_read() -> io::Result<()> {
         const ROOM: usize = 64 << 20;
@@ -478,7 +486,8 @@ mod tests {
         Ok(())
     }
 
-    /// The look into its hole was followed by more, and after some starts all of it counted as data.
+    /// Regression: probing the hole triggered readahead, and after some starts the whole file
+    /// counted as data.
     #[test]
     fn nothing_is_read_ahead_in_a_reserve() -> io::Result<()> {
         const ROOM: usize = 64 << 20;
@@ -492,7 +501,7 @@ mod tests {
         Ok(())
     }
 
-    /// Fails with `error` after the place has been moved.
+    /// Fails with `error` after the file position has moved.
     fn failing(file: &File, error: Errno) -> io::Result<Option<(Vec<u8>, usize)>> {
         let calls = Cell::new(0);
         read_data(file, 5, |to| {
@@ -504,14 +513,14 @@ mod tests {
         })
     }
 
-    /// Read on from the place where the search ended, a sound log would look cut off.
+    /// Reading on from where the seek stopped would make an intact log look truncated.
     #[test]
     fn a_failing_search_for_data_is_an_error() {
         let error = failing(&file("search-fails"), Errno::IO).expect_err("the disk fails");
         assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
     }
 
-    /// At the start of the file, and behind what is known to be data.
+    /// Both at the start of the file and after known data.
     #[test]
     fn a_hole_that_holds_data_is_not_believed() {
         for known in [0, 2] {

@@ -22,15 +22,15 @@ use std::{
 #[derive(Debug)]
 pub(super) enum Command {
     Append(Append),
-    /// Records that take the place of all before them.
-    Anew(Append),
+    /// Records that replace all earlier ones of their group.
+    Rewrite(Append),
     Release(GroupId, Lsn),
 }
 
 impl Command {
     pub(super) const fn group(&self) -> GroupId {
         match self {
-            Self::Append(append) | Self::Anew(append) => append.group,
+            Self::Append(append) | Self::Rewrite(append) => append.group,
             Self::Release(group, _) => *group,
         }
     }
@@ -38,7 +38,7 @@ impl Command {
     /// Bytes of its records.
     pub(super) const fn bytes(&self) -> usize {
         match self {
-            Self::Append(append) | Self::Anew(append) => append.bytes.len(),
+            Self::Append(append) | Self::Rewrite(append) => append.bytes.len(),
             Self::Release(..) => 0,
         }
     }
@@ -47,28 +47,28 @@ impl Command {
 #[derive(Debug, Default)]
 struct Inner {
     commands: Vec<Command>,
-    /// One of them is forced: messages or events wait for it.
+    /// A queued command is forced: messages or events wait for it.
     forced: bool,
-    /// Since when the oldest has been here; kept only while none is forced.
+    /// When the oldest command was queued. Set only while none is forced.
     since: Option<Instant>,
     stopping: bool,
-    /// The writer has something to do that is no command.
+    /// The writer has work other than commands.
     called: bool,
-    /// What comes is dropped: something before it was not written.
+    /// New commands are dropped, because an earlier one was not written.
     closed: bool,
     asleep: bool,
 }
 
-/// What the writer wakes up for.
+/// Why the writer woke up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wake {
     /// There are commands.
     Work,
-    /// The time given has come.
+    /// The timer has expired.
     Timer,
-    /// What the log is to say of itself has changed.
+    /// The identity file needs an update.
     Called,
-    /// Nothing more will come, and nothing is left.
+    /// The log is closing, and the queue is empty.
     Stop,
 }
 
@@ -84,19 +84,19 @@ pub(super) struct Inbox {
     long: AtomicBool,
     forbids_downgrade: AtomicBool,
     reclaim: Mutex<BTreeMap<GroupId, Lsn>>,
-    /// Buffers of large batches that are on disk.
+    /// Recycled buffers of large batches that are already written.
     spare: Mutex<Vec<Vec<u8>>>,
     simulated: Option<Arc<dyn Simulated>>,
     /// The simulation's only thread is waiting for the writer, so virtual time cannot advance.
     is_urgent: AtomicBool,
 }
 
-/// So many buffers of at most so many bytes are kept.
+/// The maximum number of recycled buffers, and below, the maximum size of each.
 const SPARES: usize = 2;
 const SPARE_BYTES: usize = 4 << 20;
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while it holds one of these.
+    // No code panics while holding these locks.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -125,7 +125,7 @@ impl Inbox {
         self.simulated().map_or_else(Instant::now, Simulated::now)
     }
 
-    /// Hands a command over. Wakes the writer only when it sleeps and has reason to look.
+    /// Queues a command. Wakes the writer only if it sleeps and its deadline changes.
     pub(super) fn push(&self, command: Command, forced: bool, bytes: usize) {
         let mut inner = locked(&self.inner);
         if inner.closed {
@@ -154,14 +154,14 @@ impl Inbox {
         locked(&self.inner).stopping
     }
 
-    /// Moves what is there to `commands`, without waiting.
+    /// Drains the queue into `commands`, without waiting.
     pub(super) fn take(&self, commands: &mut Vec<Command>) {
         let mut inner = locked(&self.inner);
         drain(&mut inner, commands);
     }
 
-    /// Waits for forced commands, or for commands that have been here for `lazily`; or for `timer`;
-    /// or for a call; or for the end. `commands` is empty and gets them.
+    /// Waits for a forced command, a command that has been queued for `lazily`, `timer`, an
+    /// identity update, or shutdown. Due commands are moved into `commands`, which must be empty.
     pub(super) async fn wait(
         &self,
         commands: &mut Vec<Command>,
@@ -251,12 +251,12 @@ impl Inbox {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    /// A group was written and synced.
+    /// Counts the sync of one write group.
     pub(super) fn synced(&self) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// `bytes` are on disk.
+    /// Subtracts `bytes`, which are now durable, from the backlog.
     pub(super) fn written(&self, bytes: usize) {
         self.backlog.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -268,8 +268,8 @@ impl Inbox {
         inner.commands = Vec::new();
     }
 
-    /// Release 0.1.0 must not open this log any more: the writer says so on disk, before anything that is pushed from
-    /// now on.
+    /// Asks the writer to mark the log as unreadable for release 0.1.0, before it writes any later
+    /// command.
     pub(super) fn forbid_downgrade(&self) {
         self.forbids_downgrade.store(true, Ordering::Release);
         locked(&self.inner).called = true;
@@ -280,7 +280,7 @@ impl Inbox {
         self.forbids_downgrade.load(Ordering::Acquire)
     }
 
-    /// A buffer that was given back; an empty one where there is none.
+    /// A recycled buffer, or an empty one.
     pub(super) fn spare(&self) -> Vec<u8> {
         locked(&self.spare).pop().unwrap_or_default()
     }
@@ -297,7 +297,7 @@ impl Inbox {
         self.length.load(Ordering::Relaxed)
     }
 
-    /// The log takes `length` bytes. `reclaim`: these groups are asked from now on, if they were not before.
+    /// Publishes the log's size in bytes and, if given, the groups that are asked to reclaim.
     pub(super) fn set_length(&self, length: u64, reclaim: Option<BTreeMap<GroupId, Lsn>>) {
         self.length.store(length, Ordering::Relaxed);
         if let Some(reclaim) = reclaim {
@@ -305,7 +305,7 @@ impl Inbox {
         }
     }
 
-    /// The group has done what it was asked for.
+    /// Clears the request to reclaim, which `group` has fulfilled.
     pub(super) fn has_reclaimed(&self, group: GroupId) {
         self.ask(|asked| {
             asked.remove(&group);

@@ -48,11 +48,11 @@
 //! # }
 //! ```
 //!
-//! # Shape
+//! # Layout
 //!
-//! A folder of numbered *segments*, each set aside in one piece and written once from its start to
-//! its end by one run of a node; a file of *identity*; a *lock*; and a *reserve*, a segment's room
-//! set aside for a full disk.
+//! The directory contains numbered *segments*, an *identity* file, a *lock* file and a *reserve*.
+//! Each segment is preallocated and written once, sequentially, by one boot of the node. The
+//! reserve holds the space of one segment for when the disk is full.
 //!
 //! ```text
 //! identity             cluster, node, disk, boot, newest segment, a group surely on disk
@@ -62,38 +62,43 @@
 //!                      before ends
 //! ```
 //!
-//! A *group* is everything that was queued when the sync before it ended: one write, which bypasses the page cache where the
-//! file system [can](FileSystem::open_direct), and one `fdatasync`. One group at a time is being written, so **a group on
-//! disk shows that all before it had been synced: it seals them**. When nothing follows for a few milliseconds an empty
-//! group is written, the *seal*; a clean stop writes one too.
+//! A *write group* is everything that was queued when the previous sync finished. It takes one
+//! write, which bypasses the page cache where [supported](FileSystem::open_direct), and one
+//! `fdatasync`. Write groups are written one at a time, so **a write group on disk proves that all
+//! earlier ones were synced: it seals them**. If the log stays idle for [`Options::seal_after`],
+//! and on a clean shutdown, an empty write group is written: the *seal*.
 //!
-//! # What opening distinguishes
+//! # Recovery
 //!
-//! | found | what it is | answer |
+//! | finding | meaning | result |
 //! |---|---|---|
-//! | the newest group is not whole, nothing whole follows | torn tail | cut, synced, reported |
-//! | a group is not whole, a later one is; or its segment has a successor | damage | [`OpenError::Damaged`]: file, offset, record; never cut |
-//! | a segment in the middle, or the one that identity names, is gone | a lost file | [`OpenError::MissingSegment`] |
-//! | a checksum holds for another cluster, node or disk | a foreign file | [`OpenError::Foreign`] |
-//! | segment and successor, or segment and identity, are of different ages | a backup of a part | [`OpenError::OlderCopy`] or damage |
-//! | nothing | a new or a wiped disk | [`OpenError::NotFormatted`]; [`format()`] is the explicit act |
+//! | the newest write group is incomplete, and no valid one follows | torn tail | truncated, synced, reported |
+//! | a write group is invalid, and a valid one or another segment follows | corruption | [`OpenError::Damaged`] with file, offset and record; never truncated |
+//! | a middle segment, or the one that the identity file names, is missing | lost file | [`OpenError::MissingSegment`] |
+//! | a checksum is valid for another cluster, node or disk | foreign file | [`OpenError::Foreign`] |
+//! | a segment does not match its successor or the identity file | partial restore | [`OpenError::OlderCopy`], or corruption |
+//! | no files | new or wiped disk | [`OpenError::NotFormatted`]; call [`format()`] explicitly |
 //!
-//! No log can distinguish three images from a crash: the very last group, acknowledged and then rotted
-//! before a seal followed; the newest segment of a run that crashed, cut short by hand (after a clean
-//! stop the file of identity shows it); and a backup of the whole folder.
+//! Three cases are indistinguishable from a crash:
 //!
-//! # Identity without sixty bytes a frame
+//! - the last write group was acknowledged, and then corrupted before it was sealed;
+//! - the newest segment was truncated manually after a crash (after a clean shutdown, the identity
+//!   file reveals this);
+//! - the whole directory was restored from a backup.
 //!
-//! The segment's header carries cluster, node, [`DiskId`](crate::DiskId), [`Boot`](crate::Boot) and
-//! its own number, and its checksum is the *seed* of those of its groups, together with their place
-//! and number; frames continue from there. Whatever was written elsewhere does not verify here.
-//! Segments name the end and the checksum of the one before, so that no link can be exchanged.
+//! # Identity without sixty bytes per frame
+//!
+//! A segment's header contains the cluster, node, [`DiskId`](crate::DiskId), [`Boot`](crate::Boot)
+//! and segment number. Its checksum, together with a write group's offset and sequence number,
+//! *seeds* the checksums of that write group and its frames, so data written elsewhere fails
+//! verification here. Each header also records the end and the checksum of the previous segment, so
+//! no segment can be swapped.
 //!
 //! # After an error
 //!
-//! After a failed write or sync nothing is acknowledged any more and the thread ends. A full disk is
-//! no error: the half-written group is rolled back, the reserve is taken so that what reclaims room
-//! can be written, and everything is tried again until there is room.
+//! After a failed write or sync, nothing more is acknowledged and the writer thread exits. A full
+//! disk is not an error: the partial write group is rolled back, the reserve is used for the
+//! records that reclaim space, and the write is retried until there is space.
 
 mod error;
 mod executor;
@@ -142,25 +147,26 @@ pub struct Identity {
     pub node: NodeId,
 }
 
-/// How a log behaves. May differ from one start to the next.
+/// Tuning options of a log. They may change between starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Bytes of a segment, 2¹⁰ to 2²⁹. 64 MiB: a change of segment costs about four syncs, which
-    /// that many bytes make up for; two segments at least are always set aside. A record that does
-    /// not fit gets a longer segment. On a file system below 4 GiB they are shorter: a 64th of it.
+    /// Segment size in bytes, 2¹⁰ to 2²⁹. Default 64 MiB, which amortizes the roughly four syncs of
+    /// a segment switch. At least two segments are always preallocated. A record that does not fit
+    /// gets a longer segment. On a file system below 4 GiB, a segment is about 1/64 of the
+    /// capacity.
     pub segment_bytes: u64,
-    /// An idle log is sealed after this, by a sync of its own; otherwise the next group of records seals the one
-    /// before. 100 ms: from ten commands a second on no command costs a second sync, and a crash seldom meets an
-    /// idle log that is not sealed.
+    /// Idle time after which the log is sealed with an extra sync; otherwise the next write group
+    /// seals the previous one. Default 100 ms: above ten commands per second no command costs a
+    /// second sync, and a crash rarely finds an idle log unsealed.
     pub seal_after: Duration,
-    /// Records that are not forced are written after this at the latest. 50 ms: with the sync they
-    /// stay below the promised 100 ms.
+    /// Maximum delay before lazy records are written. Default 50 ms, which leaves time for the sync
+    /// within the promised 100 ms.
     pub lazy_within: Duration,
-    /// A group that keeps more segments than this is asked to reclaim. 4. A group that needs as many for what is alive
-    /// is asked when its log has twice that.
+    /// A group that pins more segments than this is asked to reclaim. Default 4. A group whose live
+    /// data needs that many is asked once its log is twice that size.
     pub reclaim_segments: usize,
-    /// How many bytes of zeros are written ahead of a log of small groups. 1 MiB; zero for none.
-    /// Overwriting zeros spares the file system a change of its own books at each sync.
+    /// Bytes of zeros written ahead of the log while write groups are small. Default 1 MiB; zero
+    /// disables it. Overwriting zeros saves the file system a metadata update at each sync.
     pub zero_ahead: u64,
 }
 
@@ -183,17 +189,17 @@ pub struct Wal {
     last: BTreeMap<GroupId, Lsn>,
     released: BTreeMap<GroupId, Lsn>,
     reader: Arc<Reader>,
-    /// Unlocked after the thread has ended.
+    /// Unlocked after the writer thread has exited.
     _lock: Box<dyn Send>,
 }
 
 impl Wal {
-    /// Opens the log in `dir`: reads and verifies everything in it, cuts a torn tail, and raises the
-    /// durable counter of runs, all of which is on disk before this returns. Starts the thread that
-    /// writes, on which `completion` is called.
+    /// Opens the log in `dir`: reads and verifies it, truncates a torn tail, and increments the
+    /// boot number. These changes are durable when this returns. Starts the writer thread, which
+    /// calls `completion`.
     ///
     /// # Errors
-    /// [`OpenError`]; a log that is not opened is not changed, unless the system failed halfway.
+    /// [`OpenError`]. The log is then unchanged, unless an I/O error interrupted the changes.
     ///
     /// # Panics
     /// When [`Options::segment_bytes`] is out of its range.
@@ -206,7 +212,7 @@ impl Wal {
         Self::open_on(platform::files(), dir, expected, options, completion)
     }
 
-    /// As [`Wal::open`], on any file system.
+    /// Like [`Wal::open`], on any file system.
     ///
     /// # Errors
     /// As [`Wal::open`].
@@ -313,7 +319,7 @@ impl Wal {
 
 impl Disk for Wal {
     /// # Panics
-    /// When the numbers do not follow the last record of the group, or the batch has over 2²⁹ bytes.
+    /// If the LSNs do not follow the group's last record, or the batch exceeds 2²⁹ bytes.
     fn append(&mut self, append: Append) {
         self.hand_over(append, Command::Append);
     }
@@ -327,7 +333,7 @@ impl Disk for Wal {
         let released = self.released.entry(append.group).or_default();
         *released = append.first.max(*released);
         self.reader.index.release(append.group, append.first);
-        self.hand_over(append, Command::Anew);
+        self.hand_over(append, Command::Rewrite);
         true
     }
 

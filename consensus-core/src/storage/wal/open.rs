@@ -1,4 +1,4 @@
-//! Formatting a folder, and opening the log in it.
+//! Formatting a directory, and opening the log in it.
 
 use super::{
     Identity, Options, Wal,
@@ -13,7 +13,7 @@ use super::{
         VERSION, segment_name,
     },
     recover::{Log, Newest, TornTail, identity, names, recover_wanted},
-    segment::{Folder, SLACK, Trouble, trouble},
+    segment::{LogDir, SLACK, WriteFailure, trouble},
     writer::{State, Writer},
 };
 use crate::{
@@ -32,56 +32,57 @@ use std::{
     vec::Vec,
 };
 
-/// The folder for what a repair of the file system finds. Each new ext4 disk has it.
+/// The directory in which `fsck` puts recovered files. Every new ext4 file system has it.
 pub const LOST_AND_FOUND: &str = "lost+found";
 
-/// An open log and what was found in it.
+/// An open log and its recovered contents.
 pub struct Opened {
-    /// Takes records from here on.
+    /// The log, ready for appends.
     pub wal: Wal,
-    /// This run: on disk already.
+    /// The new boot number, which is already durable.
     pub boot: Boot,
-    /// This disk.
+    /// The disk ID.
     pub disk: DiskId,
-    /// The records of all groups that were not released, of each group in order and without a gap;
-    /// groups in ascending order.
+    /// The unreleased records, sorted by group and then by LSN, without gaps within a group.
     pub records: Vec<Recovered>,
-    /// What was found and done.
+    /// A summary of the recovery.
     pub report: Report,
     durable: BTreeMap<GroupId, Lsn>,
 }
 
 impl Opened {
-    /// Every group that has ever written here, and its newest record: of some all records are released.
+    /// Every group that has ever written here, with its last LSN, even if all its records are
+    /// released.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, Lsn)> + '_ {
         self.durable.iter().map(|(group, last)| (*group, *last))
     }
 
-    /// The newest record of `group` on disk, released ones too: the next is numbered after it.
+    /// The last durable LSN of `group`, even if that record is released. The next record follows
+    /// it.
     #[must_use]
     pub fn durable(&self, group: GroupId) -> Lsn {
         self.durable.get(&group).copied().unwrap_or_default()
     }
 }
 
-/// What opening a log found and did.
+/// A summary of the recovery that opening a log performed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// Segments that were read.
     pub segments: usize,
-    /// The torn tail that was cut. What it held had not been acknowledged, with one exception that no
-    /// log can distinguish: the very last group before a crash, acknowledged and then rotted before
-    /// anything followed it.
+    /// The torn tail that was truncated. It was never acknowledged, with one undetectable
+    /// exception: the last write group before a crash was acknowledged, and then corrupted before
+    /// it was sealed.
     pub torn: Option<TornTail>,
-    /// Released segments whose deletion a crash had cut short, deleted now.
+    /// Released segments whose deletion a crash had interrupted, and that were deleted now.
     pub leftovers: usize,
 }
 
-/// Makes a disk of an empty or missing folder: the explicit act by which a node begins. Returns once
-/// that is durable.
+/// Formats an empty or missing directory as a new disk: the explicit step that creates a node. The
+/// result is durable when this returns.
 ///
 /// # Errors
-/// When the folder is not empty, or the system refuses. `lost+found` of a new disk does not count.
+/// If the directory is not empty, ignoring `lost+found`, or on an I/O error.
 pub fn format(dir: &Path, identity: Identity) -> Result<DiskId, FormatError> {
     let disk = draw_disk_id().map_err(|source| FormatError::Io {
         operation: "draw an identity",
@@ -113,7 +114,8 @@ fn random_bytes() -> io::Result<[u8; 16]> {
     Ok(bytes)
 }
 
-/// `rustix` has no `getrandom` here. On Linux this file would give bytes before the system has gathered any entropy.
+/// `rustix` has no `getrandom` on these systems. Linux avoids `/dev/urandom`, which there returns
+/// bytes even before the kernel has gathered entropy.
 #[cfg(not(target_os = "linux"))]
 fn random_bytes() -> io::Result<[u8; 16]> {
     let mut bytes = [0; 16];
@@ -122,7 +124,7 @@ fn random_bytes() -> io::Result<[u8; 16]> {
     Ok(bytes)
 }
 
-/// As [`format`], on any file system, under a [`DiskId`] that the caller has drawn.
+/// Like [`format`], on any file system, with a [`DiskId`] that the caller has generated.
 ///
 /// # Errors
 /// As [`format`].
@@ -144,7 +146,7 @@ pub fn format_on(
     let existed = files.list(dir).is_ok();
     files.create_dir(dir).map_err(failed("create", dir))?;
     let names = files.list(dir).map_err(failed("list", dir))?;
-    // Neither files that an interrupted formatting leaves behind count, nor the folder of a new ext4 disk.
+    // Ignore the leftovers of an interrupted format, and the `lost+found` of a new ext4 disk.
     let counts = |name: &String| ![LOCK, IDENTITY_NEW, LOST_AND_FOUND].contains(&name.as_str());
     let found = names.into_iter().find(counts);
     if let Some(found) = found {
@@ -153,7 +155,7 @@ pub fn format_on(
             found,
         });
     }
-    // Before anything is there: where this fails, the folder can be formatted when it works.
+    // Test the directory sync before creating files, so that a failure leaves it empty.
     files.sync_dir(dir).map_err(failed("sync", dir))?;
     let stored = Stored {
         version: VERSION,
@@ -173,7 +175,7 @@ pub fn format_on(
     let synced = files.sync_dir(dir).map_err(|error| (dir.to_owned(), error));
     let synced = synced.and_then(|()| files.sync_parent(dir, existed));
     synced.map_err(|(dir, error)| {
-        // A folder that is half formatted can be formatted again.
+        // Undo the rename, so that the directory can be formatted again.
         let _ = files.remove(&path);
         failed("sync", &dir)(error)
     })
@@ -189,7 +191,7 @@ pub(super) fn open(
 ) -> Result<Opened, OpenError> {
     let system = Files(&*files);
     let found = names(system, dir)?;
-    // Before the lock, which makes a file: a folder without a log stays as it is.
+    // Check before locking, which creates a file: a directory without a log must stay unchanged.
     identity(system, dir, &found, Some(expected))?;
     let lock = lock(system, dir)?;
     let found = names(system, dir)?;
@@ -200,8 +202,10 @@ pub(super) fn open(
         dir: dir.to_owned(),
         index: log.ledger.index.clone(),
     });
-    let segment_bytes = options.segment_bytes.min(fitting(system.capacity(dir)));
-    let mut folder = Folder {
+    let segment_bytes = options
+        .segment_bytes
+        .min(segment_bytes_for(system.capacity(dir)));
+    let mut log_dir = LogDir {
         reserve: has_reserve(system, dir, &found, segment_bytes + SLACK)?,
         files,
         dir: dir.to_owned(),
@@ -214,8 +218,8 @@ pub(super) fn open(
         torn: log.torn.clone(),
         leftovers: log.leftovers.len(),
     };
-    let boot = prepare(&mut folder, &log)?;
-    let writer = begin(&mut folder, &mut log, boot)?;
+    let boot = prepare(&mut log_dir, &log)?;
+    let writer = begin(&mut log_dir, &mut log, boot)?;
     let durable = log.ledger.lasts().clone();
     let inbox = Arc::new(Inbox::new());
     let disk = stored.disk;
@@ -227,13 +231,13 @@ pub(super) fn open(
     ledger.open(segment.number, segment.length);
     inbox.set_length(
         ledger.length(),
-        ledger.reclaim(options.reclaim_segments, folder.room(ledger.count())),
+        ledger.reclaim(options.reclaim_segments, log_dir.room(ledger.count())),
     );
     let writer = Writer {
         inbox: Arc::clone(&inbox),
         completion,
         options,
-        folder,
+        log_dir,
         segment,
         ledger,
         sequence: newest.map_or(0, |newest| newest.sequence),
@@ -251,31 +255,32 @@ pub(super) fn open(
     })
 }
 
-/// Locks the log. Earlier releases lock the file alone. An operator may take it for a leftover and delete it, so the folder is
-/// locked too, where the file system can.
+/// Locks the log. Earlier releases lock only the lock file. An operator may delete that as a
+/// leftover, so the directory is locked too where supported.
 fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
     let locked = || OpenError::Locked {
         dir: dir.to_owned(),
     };
-    let folder = match files.lock_dir(dir) {
+    let dir_lock = match files.lock_dir(dir) {
         Ok(None) => return Err(locked()),
-        Ok(folder) => folder,
+        Ok(guard) => guard,
         Err(_) => None,
     };
     let file = dir.join(LOCK);
     let file = files.lock(&file).map_err(io_error("lock", &file))?;
-    Ok(Box::new((file.ok_or_else(locked)?, folder)))
+    Ok(Box::new((file.ok_or_else(locked)?, dir_lock)))
 }
 
-/// The longest segments for a file system of that many bytes. Two are always set aside, some more wait to be
-/// released, the snapshots want room too, and a small cluster may have all its nodes there.
-fn fitting(capacity: Option<u64>) -> u64 {
+/// The maximum segment size for a file system of this capacity. Two segments are always
+/// preallocated, more wait to be released, snapshots need space too, and a small cluster may keep
+/// all its nodes on one file system.
+fn segment_bytes_for(capacity: Option<u64>) -> u64 {
     let share = capacity.map_or(FILE_MAX, |capacity| capacity / 64);
     share.next_power_of_two().max(64 << 10)
 }
 
-/// Whether there is a reserve that a crash did not leave half made or half taken. It gets `length` bytes of the disk, which
-/// it may lack: a copy of the folder can have made a hole of its zeros.
+/// Whether an intact reserve exists; deletes one that a crash left half created or half used.
+/// Allocates its `length` bytes again, because copying the directory may have made the file sparse.
 fn has_reserve(
     files: Files<'_>,
     dir: &Path,
@@ -291,7 +296,7 @@ fn has_reserve(
         Err(_) => false,
     };
     if clean {
-        // A full XFS refuses that also where the file has its room.
+        // A full XFS rejects this even if the space is already allocated.
         let _ = files.open(&path).and_then(|file| file.allocate(length));
     } else {
         files.remove(&path).map_err(io_error("delete", &path))?;
@@ -299,11 +304,11 @@ fn has_reserve(
     Ok(clean)
 }
 
-/// Puts the folder in order before anything new is written, and chooses the number of this run.
-fn prepare(folder: &mut Folder, log: &Log) -> Result<Boot, OpenError> {
+/// Cleans up the directory before anything new is written, and chooses the boot number.
+fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
     for name in [SEGMENT_NEW, IDENTITY_NEW] {
-        let path = folder.dir.join(name);
-        match folder.files().remove(&path) {
+        let path = log_dir.dir.join(name);
+        match log_dir.files().remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(io_error("delete", &path)(error));
             }
@@ -311,32 +316,31 @@ fn prepare(folder: &mut Folder, log: &Log) -> Result<Boot, OpenError> {
         }
     }
     if let Some(newest) = log.newest {
-        // Cuts a torn tail, and gives back room that was set aside.
-        let path = folder.dir.join(segment_name(newest.number));
-        let file = folder
+        // Truncate a torn tail, and free the preallocated space.
+        let path = log_dir.dir.join(segment_name(newest.number));
+        let file = log_dir
             .files()
             .open(&path)
             .map_err(io_error("open", &path))?;
         if newest.length > newest.end {
             file.set_len(newest.end).map_err(io_error("cut", &path))?;
         }
-        // Also where there is nothing to cut: a process that was killed between a write and its sync
-        // leaves a whole group that only the system's memory holds. What is reported durable now
-        // must be.
-        if newest.sequence > folder.stored.sequence {
+        // Sync even without a truncation. A process killed between a write and its sync leaves a
+        // valid write group in the page cache only, and it is about to be reported as durable.
+        if newest.sequence > log_dir.stored.sequence {
             write_again(&*file, newest.last..newest.end)
-                .map_err(|error| refuse(&folder.dir, trouble("write", &path)(error)))?;
+                .map_err(|error| refuse(&log_dir.dir, trouble("write", &path)(error)))?;
         }
         file.sync().map_err(io_error("sync", &path))?;
     }
-    // What cannot be deleted is left to the writer.
-    folder.delete(&log.leftovers);
-    // Neither may a name that was found be lost once another builds on it.
-    let synced = folder.sync_names();
-    synced.map_err(|trouble| refuse(&folder.dir, trouble))?;
-    // A start that was interrupted may have used a number that the file of identity does not know.
+    // The writer retries failed deletions.
+    log_dir.delete(&log.leftovers);
+    // The directory entries found must also be durable before new files depend on them.
+    let synced = log_dir.sync_names();
+    synced.map_err(|trouble| refuse(&log_dir.dir, trouble))?;
+    // An interrupted start may have used a boot number that the identity file does not record.
     let newest = log.newest.map_or(Boot(0), |newest| newest.boot);
-    let boot = folder.stored.boot.max(newest);
+    let boot = log_dir.stored.boot.max(newest);
     Ok(Boot(
         boot.0
             .checked_add(1)
@@ -344,9 +348,9 @@ fn prepare(folder: &mut Folder, log: &Log) -> Result<Boot, OpenError> {
     ))
 }
 
-/// Writes what is there once more. After a failed sync the system takes pages for clean that never reached the
-/// disk, so another sync would pass them over and succeed. Only the last group can be concerned:
-/// none is written before the one in front of it has been synced.
+/// Rewrites `range` in place. After a failed sync, the kernel marks pages clean that never reached
+/// the disk, so another sync would skip them and succeed. Only the last write group can be
+/// affected, because each is written after its predecessor was synced.
 fn write_again(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let mut bytes = std::vec![0; 1 << 20];
     let mut at = range.start;
@@ -354,7 +358,7 @@ fn write_again(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
         let most = (range.end - at).min(bytes.len() as u64) as usize;
         let count = file.read_at(&mut bytes[..most], at)?;
         if count == 0 {
-            // The file was cut in what fills the last sector.
+            // The file was truncated within the last sector's padding.
             return Ok(());
         }
         write_all(file, &bytes[..count], at)?;
@@ -363,22 +367,22 @@ fn write_again(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes this run's first segment, then names run and segment in the file of identity.
+/// Creates this boot's first segment, then records boot and segment in the identity file.
 fn begin(
-    folder: &mut Folder,
+    log_dir: &mut LogDir,
     log: &mut Log,
     boot: Boot,
 ) -> Result<(super::segment::Segment, Option<Newest>), OpenError> {
-    let stored = folder.stored;
+    let stored = log_dir.stored;
     let newest = log.newest;
-    let dir: PathBuf = folder.dir.clone();
-    // The reserve first: with it, a disk that fills up now still takes a segment.
-    let mut reserved = folder.replenish();
-    if matches!(reserved, Err(Trouble::Full)) {
-        reserved = delete_released(folder, log).and_then(|()| folder.replenish());
+    let dir: PathBuf = log_dir.dir.clone();
+    // Create the reserve first, so that a segment can still be created if the disk fills up now.
+    let mut reserved = log_dir.replenish();
+    if matches!(reserved, Err(WriteFailure::Full)) {
+        reserved = delete_released(log_dir, log).and_then(|()| log_dir.replenish());
     }
     match reserved {
-        Ok(()) | Err(Trouble::Full) => {}
+        Ok(()) | Err(WriteFailure::Full) => {}
         Err(trouble) => return Err(refuse(&dir, trouble)),
     }
     let header = SegmentHeader {
@@ -392,7 +396,7 @@ fn begin(
         chain: newest.map_or(0, |newest| newest.chain),
         standings: log.ledger.standings(),
     };
-    let segment = folder
+    let segment = log_dir
         .make_to_fit(&header)
         .map_err(|trouble| refuse(&dir, trouble))?;
     let identity = Stored {
@@ -401,31 +405,32 @@ fn begin(
         sequence: header.sequence,
         ..stored
     };
-    folder
+    log_dir
         .identify(identity)
         .map_err(|trouble| refuse(&dir, trouble))?;
     Ok((segment, newest))
 }
 
-/// A running log deletes them one by one. On a full disk it might not come to run again for want of their room.
-fn delete_released(folder: &mut Folder, log: &mut Log) -> Result<(), Trouble> {
+/// Deletes all released segments. The writer would delete them one by one, but on a full disk it
+/// may need their space to start at all.
+fn delete_released(log_dir: &mut LogDir, log: &mut Log) -> Result<(), WriteFailure> {
     let mut numbers = Vec::new();
     while let Some(number) = log.ledger.deletable() {
         numbers.push(number);
         log.ledger.deleted();
     }
-    folder.delete(&numbers);
-    folder.sync_names()
+    log_dir.delete(&numbers);
+    log_dir.sync_names()
 }
 
-fn refuse(dir: &Path, trouble: Trouble) -> OpenError {
+fn refuse(dir: &Path, trouble: WriteFailure) -> OpenError {
     match trouble {
-        Trouble::Full => OpenError::Full { dir: dir.into() },
-        Trouble::Broken(DiskFailure::Broken {
+        WriteFailure::Full => OpenError::Full { dir: dir.into() },
+        WriteFailure::Broken(DiskFailure::Broken {
             operation,
             file,
             reason,
         }) => io_error(operation, file)(io::Error::other(reason)),
-        Trouble::Broken(failure) => io_error("open", dir)(io::Error::other(failure)),
+        WriteFailure::Broken(failure) => io_error("open", dir)(io::Error::other(failure)),
     }
 }

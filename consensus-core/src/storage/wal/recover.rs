@@ -77,7 +77,7 @@ pub(super) fn identity(
     let file = dir.join(IDENTITY);
     if !names.iter().any(|name| name == IDENTITY) {
         if names.iter().any(|name| segment_number(name).is_some()) {
-            let what = "the file of identity is missing beside a log";
+            let what = "the log has segments but no identity file";
             return Err(Damage::new(file, 0, what).into());
         }
         return Err(OpenError::NotFormatted {
@@ -411,7 +411,7 @@ impl<'a> Validator<'a> {
         }
         if scan.sequence < self.log.stored.sequence {
             let what = Flaw::Bytes(
-                "groups are missing that the file of identity knows (cut short, or an older copy)",
+                "groups are missing that the identity file records (cut short, or an older copy)",
             );
             return Err(self.damage(file, scan.end, what, core::iter::empty()));
         }
@@ -448,7 +448,7 @@ impl<'a> Validator<'a> {
     fn missing(&self, named: u64) -> OpenError {
         OpenError::MissingSegment {
             file: self.path(named),
-            why: "the file of identity names it",
+            why: "the identity file names it",
         }
     }
 

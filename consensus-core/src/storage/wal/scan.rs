@@ -80,10 +80,10 @@ pub(super) fn scan(bytes: &[u8], written: usize, header: &SegmentHeader, seed: u
 fn next(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(Group, u32), Flaw> {
     let header = GroupHeader::decode(bytes, scan.end, seed)?;
     if header.sequence != scan.sequence + 1 {
-        return Err(Flaw::Content("a group's number does not follow"));
+        return Err(Flaw::Content("a write group is out of sequence"));
     }
     if header.previous != scan.chain {
-        return Err(Flaw::Content("a group follows another one than this"));
+        return Err(Flaw::Content("a write group has a different predecessor"));
     }
     let mut frames = Vec::new();
     header.frames(bytes, scan.end, &mut frames)?;

@@ -32,7 +32,7 @@ const SHORTEST: u64 = 64 << 10;
 
 /// Why a write failed.
 #[derive(Debug)]
-pub(super) enum Trouble {
+pub(super) enum WriteFailure {
     /// The disk is currently full. The operation can be retried.
     Full,
     /// A fatal error: the state on disk can no longer be trusted.
@@ -40,10 +40,13 @@ pub(super) enum Trouble {
 }
 
 /// For `map_err`: classifies an error of `operation` on `file`.
-pub(super) fn trouble(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Trouble {
+pub(super) fn trouble(
+    operation: &'static str,
+    file: &Path,
+) -> impl FnOnce(io::Error) -> WriteFailure {
     move |error| {
         if is_full(&error) {
-            Trouble::Full
+            WriteFailure::Full
         } else {
             broken(operation, file)(error)
         }
@@ -52,9 +55,12 @@ pub(super) fn trouble(operation: &'static str, file: &Path) -> impl FnOnce(io::E
 
 /// Like [`trouble`], for operations in which a full disk is fatal too. After a failed sync, for
 /// example, it is unknown which writes reached the disk.
-pub(super) fn broken(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Trouble {
+pub(super) fn broken(
+    operation: &'static str,
+    file: &Path,
+) -> impl FnOnce(io::Error) -> WriteFailure {
     move |error| {
-        Trouble::Broken(DiskFailure::Broken {
+        WriteFailure::Broken(DiskFailure::Broken {
             operation,
             file: file.display().to_string(),
             reason: error.to_string(),
@@ -97,7 +103,7 @@ impl Segment {
 }
 
 /// The log directory.
-pub(super) struct Folder {
+pub(super) struct LogDir {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) dir: PathBuf,
     pub(super) stored: Stored,
@@ -114,7 +120,7 @@ pub(super) struct Undeleted {
     pub(super) reason: String,
 }
 
-impl Folder {
+impl LogDir {
     pub(super) fn files(&self) -> Files<'_> {
         Files(&*self.files)
     }
@@ -136,16 +142,20 @@ impl Folder {
     }
 
     /// Creates the segment that `header` describes, at least `length` bytes long, and syncs the
-    /// directory. On a full disk it uses the reserve, or fails with [`Trouble::Full`] if there is
+    /// directory. On a full disk it uses the reserve, or fails with [`WriteFailure::Full`] if there is
     /// none.
-    pub(super) fn make(&mut self, header: &SegmentHeader, length: u64) -> Result<Segment, Trouble> {
+    pub(super) fn make(
+        &mut self,
+        header: &SegmentHeader,
+        length: u64,
+    ) -> Result<Segment, WriteFailure> {
         let (bytes, seed) = header.encode();
         let end = bytes.len() as u64;
         let length = length.max(self.segment_bytes);
         let new = self.path(SEGMENT_NEW);
         let (from, file) = match self.fill(&new, &bytes, length) {
             Ok(file) => (new, file),
-            Err(Trouble::Full) => {
+            Err(WriteFailure::Full) => {
                 // A partial file would occupy space that other writes could use.
                 let _ = self.files().remove(&new);
                 self.take_reserve(&bytes)?
@@ -175,12 +185,12 @@ impl Folder {
     /// Like [`make`](Self::make), but on a full disk shrinks the segment as needed, down to
     /// [`SHORTEST`]. Each start frees the unused part of the previous segment, which is slightly
     /// less than a full one.
-    pub(super) fn make_to_fit(&mut self, header: &SegmentHeader) -> Result<Segment, Trouble> {
+    pub(super) fn make_to_fit(&mut self, header: &SegmentHeader) -> Result<Segment, WriteFailure> {
         let usual = self.segment_bytes;
         let mut made = self.make(header, header.end());
         // Shrink in small steps: other programs may take the remaining space, and the next start
         // then has only what this segment holds.
-        while matches!(made, Err(Trouble::Full)) && self.segment_bytes > SHORTEST {
+        while matches!(made, Err(WriteFailure::Full)) && self.segment_bytes > SHORTEST {
             self.segment_bytes = (self.segment_bytes / 8 * 7).max(SHORTEST);
             // Go through the reserve, whose slack leaves space for the identity file.
             made = self
@@ -191,7 +201,12 @@ impl Folder {
         made
     }
 
-    fn fill(&self, path: &Path, bytes: &[u8], length: u64) -> Result<Box<dyn LogFile>, Trouble> {
+    fn fill(
+        &self,
+        path: &Path,
+        bytes: &[u8],
+        length: u64,
+    ) -> Result<Box<dyn LogFile>, WriteFailure> {
         let file = self.files().create(path).map_err(trouble("create", path))?;
         if length > 0 {
             file.allocate(length).map_err(trouble("allocate", path))?;
@@ -201,9 +216,9 @@ impl Folder {
         Ok(file)
     }
 
-    fn take_reserve(&mut self, bytes: &[u8]) -> Result<(PathBuf, Box<dyn LogFile>), Trouble> {
+    fn take_reserve(&mut self, bytes: &[u8]) -> Result<(PathBuf, Box<dyn LogFile>), WriteFailure> {
         if !self.reserve {
-            return Err(Trouble::Full);
+            return Err(WriteFailure::Full);
         }
         let path = self.path(RESERVE);
         let file = self.files().open(&path).map_err(broken("open", &path))?;
@@ -216,7 +231,7 @@ impl Folder {
     }
 
     /// Creates the reserve unless it exists.
-    pub(super) fn replenish(&mut self) -> Result<(), Trouble> {
+    pub(super) fn replenish(&mut self) -> Result<(), WriteFailure> {
         if self.reserve {
             return Ok(());
         }
@@ -231,7 +246,7 @@ impl Folder {
     }
 
     /// Atomically replaces the identity file.
-    pub(super) fn identify(&mut self, stored: Stored) -> Result<(), Trouble> {
+    pub(super) fn identify(&mut self, stored: Stored) -> Result<(), WriteFailure> {
         let new = self.path(IDENTITY_NEW);
         let written = self.fill(&new, &stored.encode(), 0);
         if let Err(trouble) = written {
@@ -272,14 +287,14 @@ impl Folder {
         first
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), Trouble> {
+    fn rename(&self, from: &Path, to: &Path) -> Result<(), WriteFailure> {
         self.files()
             .rename(from, to)
             .map_err(trouble("rename", from))
     }
 
     /// Syncs the directory.
-    pub(super) fn sync_names(&self) -> Result<(), Trouble> {
+    pub(super) fn sync_names(&self) -> Result<(), WriteFailure> {
         self.files()
             .sync_dir(&self.dir)
             .map_err(broken("fsync", &self.dir))

@@ -6,7 +6,7 @@ use super::{
     layout::{GroupBuffer, NO_DOWNGRADE, SegmentHeader, Stored},
     ledger::Ledger,
     queue::{Queue, SYNC_BYTES},
-    segment::{Folder, Segment, Trouble, broken, trouble},
+    segment::{LogDir, Segment, WriteFailure, broken, trouble},
 };
 use crate::{
     GroupId, Lsn,
@@ -21,7 +21,7 @@ use std::{
     vec::Vec,
 };
 
-/// A full disk is tried again after this, then after twice as long, up to [`RETRY_LAST`].
+/// The first retry delay on a full disk. It doubles up to [`RETRY_LAST`].
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_LAST: Duration = Duration::from_secs(1);
 
@@ -30,19 +30,19 @@ const RETRY_LAST: Duration = Duration::from_secs(1);
 /// can just as well be deleted a moment after the acknowledgement.
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records of several protocol groups are gathered for no longer than this, about what a sync takes on a fast disk.
+/// Maximum time to wait for other protocol groups' records: about one sync on a fast disk.
 const GATHER_MAX: Duration = Duration::from_micros(300);
-/// And no longer than until nothing has come while other threads had the processor so many times.
+/// The wait ends earlier after this many consecutive yields without new records.
 const GATHER_YIELDS: u32 = 3;
 
 pub(super) struct Writer {
     pub(super) inbox: Arc<Inbox>,
     pub(super) completion: Box<dyn Completion>,
     pub(super) options: Options,
-    pub(super) folder: Folder,
+    pub(super) log_dir: LogDir,
     pub(super) segment: Segment,
     pub(super) ledger: Ledger,
-    /// The last group on disk, and its checksum.
+    /// The sequence number and the checksum of the last durable write group.
     pub(super) sequence: u64,
     pub(super) chain: u32,
     pub(super) state: State,
@@ -56,29 +56,29 @@ struct UnsyncedGroup {
     chain: u32,
 }
 
-/// What a writer starts without.
+/// The writer's state that starts out empty.
 #[derive(Default)]
 pub(super) struct State {
     taken: Vec<Command>,
-    /// Taken out of the inbox, not yet in a group.
+    /// Commands taken from the inbox that are not in a write group yet.
     waiting: Queue,
     group: GroupBuffer,
-    /// How long groups are of late: a running mean, in bytes.
+    /// Moving average of the write group size, in bytes.
     usual: u64,
-    /// What the group being written holds.
+    /// The LSN ranges in the current write group.
     written: Vec<(GroupId, Lsn, Lsn)>,
     released: Vec<(GroupId, Lsn)>,
     bytes: usize,
-    /// What the group before held: the next one seals it.
+    /// The last LSNs of the previous write group, which the next one seals.
     acknowledged: Vec<(GroupId, Lsn)>,
-    /// Since when the last group has not been sealed.
+    /// When the last write group was written, while it is unsealed.
     unsealed: Option<Instant>,
-    /// Made and named, not yet in the file of identity.
+    /// A segment that is created but not yet recorded in the identity file.
     prepared: Option<Segment>,
     full: bool,
     retry_at: Option<Instant>,
     retry_after: Duration,
-    /// When to try again to delete what the system has refused to.
+    /// When to retry failed deletions.
     delete_at: Option<Instant>,
     /// When the data directory is checked next. None before the first check.
     check_directory_at: Option<Instant>,
@@ -106,19 +106,19 @@ impl Writer {
     }
 
     async fn serve(&mut self) -> Result<(), DiskFailure> {
-        if !self.folder.reserve {
+        if !self.log_dir.reserve {
             self.note_full();
         }
-        if !self.folder.undeleted.is_empty() {
+        if !self.log_dir.undeleted.is_empty() {
             self.remove(&[]);
         }
         loop {
             self.check_directory_if_due()?;
-            // Without a record too: a database has prepared something before the first one comes. A full disk is tried
-            // again.
+            // Mark the log even if no record is pending: a database may have prepared a transaction
+            // before the first record arrives. On a full disk, the next iteration retries.
             settled(self.identify())?;
             let seal = self.state.unsealed.map(|at| at + self.options.seal_after);
-            // Of releases that came before a crash, or all at once.
+            // Segments are left to delete after a crash, or after a release of several at a time.
             let deletable = self.ledger.deletable();
             let delete = deletable.map(|_| self.inbox.now() + self.options.seal_after);
             let timers = [
@@ -141,7 +141,7 @@ impl Writer {
         }
     }
 
-    /// Writes everything that waits, group by group.
+    /// Writes all pending commands, one write group at a time.
     async fn work(&mut self) -> Result<(), DiskFailure> {
         while !self.state.waiting.is_empty() {
             self.gather();
@@ -149,7 +149,7 @@ impl Writer {
             if !self.store(room).await? {
                 return Ok(());
             }
-            // While records come during every sync, this loop does not end.
+            // Under constant load this loop never returns to the timers, so retry here.
             self.retry()?;
             self.inbox.take(&mut self.state.taken);
             self.state.waiting.extend(self.state.taken.drain(..));
@@ -157,9 +157,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Lets the nodes of other protocol groups that are at work hand over their records too, as long as more come:
-    /// each hands over its own, and a sync for each would take the processor and the disk from all. The node of one
-    /// group alone has handed over everything.
+    /// Group commit: briefly waits for other active protocol groups to submit their records, since
+    /// one sync per group would waste CPU time and disk bandwidth. A single group has already
+    /// submitted everything.
     fn gather(&mut self) {
         if self.state.acknowledged.len() < 2 {
             return;
@@ -178,8 +178,8 @@ impl Writer {
         }
     }
 
-    /// Puts a group together from what waits, as much as the segment has room for but at least one
-    /// command. Returns the room that it needs.
+    /// Builds a write group from as many pending commands as fit the segment, and at least one.
+    /// Returns its length.
     fn collect(&mut self) -> u64 {
         let state = &mut self.state;
         let is_shared = self.ledger.lasts().len() > 1;
@@ -193,18 +193,19 @@ impl Writer {
         let mut first = true;
         while let Some(command) = state.waiting.front() {
             let cost = match command {
-                Command::Append(append) | Command::Anew(append) => GroupBuffer::cost(append),
+                Command::Append(append) | Command::Rewrite(append) => GroupBuffer::cost(append),
                 Command::Release(..) => 0,
             };
-            // Alone it may be longer than the segment: then it gets one of its own size.
+            // The first command may exceed a segment, and then gets a segment of its own size.
             if !first && state.group.length() + cost > room {
                 break;
             }
             first = false;
             match state.waiting.pop() {
                 Some(Command::Append(append)) => state.append(append),
-                Some(Command::Anew(append)) => {
-                    // In one group on disk: a crash leaves the old records or the new ones, never both.
+                Some(Command::Rewrite(append)) => {
+                    // Append and release share one write group, so a crash leaves either the old
+                    // records or the new ones.
                     let (group, before) = (append.group, append.first);
                     state.append(append);
                     state.release(group, before);
@@ -216,8 +217,8 @@ impl Writer {
         state.group.length()
     }
 
-    /// Writes and syncs the group in the buffer, however long the disk stays full. False when it
-    /// was given up because the log is being closed on a full disk.
+    /// Writes and syncs the buffered write group, retrying while the disk is full. Returns false if
+    /// the log is closed first.
     async fn store(&mut self, length: u64) -> Result<bool, DiskFailure> {
         let mut pause = RETRY_FIRST;
         loop {
@@ -233,26 +234,27 @@ impl Writer {
                     self.sync(group)?;
                     break;
                 }
-                Err(Trouble::Broken(failure)) => return Err(failure),
-                Err(Trouble::Full) => self.note_full(),
+                Err(WriteFailure::Broken(failure)) => return Err(failure),
+                Err(WriteFailure::Full) => self.note_full(),
             }
-            if self.folder.reserve {
-                // The segment at hand has no room after all: go on in the reserve.
+            if self.log_dir.reserve {
+                // The current segment has no space after all, so continue in the reserve.
                 match self.roll(length) {
                     Ok(()) => continue,
-                    Err(Trouble::Full) => {}
-                    Err(Trouble::Broken(failure)) => return Err(failure),
+                    Err(WriteFailure::Full) => {}
+                    Err(WriteFailure::Broken(failure)) => return Err(failure),
                 }
             }
             if self.inbox.is_stopping() {
-                // Later records may be short enough for the room that is left, and would follow a gap.
+                // Drop later records too. They might fit the remaining space, but would follow a
+                // gap.
                 self.inbox.close();
                 self.state.waiting.clear();
                 return Ok(false);
             }
             self.inbox.pause(pause).await;
             pause = (2 * pause).min(RETRY_LAST);
-            if !self.folder.undeleted.is_empty() {
+            if !self.log_dir.undeleted.is_empty() {
                 self.remove(&[]);
             }
         }
@@ -273,7 +275,7 @@ impl Writer {
     fn check_directory(&self) -> Result<(), DiskFailure> {
         match self.segment.file.is_at(&self.segment.path) {
             Ok(false) => Err(DiskFailure::Displaced {
-                dir: self.folder.dir.display().to_string(),
+                dir: self.log_dir.dir.display().to_string(),
             }),
             // An error such as a missing permission does not show that the file is gone. The next
             // check tries again, and a broken disk fails the next write.
@@ -281,29 +283,30 @@ impl Writer {
         }
     }
 
-    /// Which releases may open this log.
+    /// The identity file's version, which determines the releases that may open this log.
     fn version(&self) -> u16 {
         match self.inbox.forbids_downgrade() {
             true => NO_DOWNGRADE,
-            false => self.folder.stored.version,
+            false => self.log_dir.stored.version,
         }
     }
 
-    /// Has release 0.1.0 refuse the folder, if it must. Before the first record that it would misunderstand.
-    fn identify(&mut self) -> Result<(), Trouble> {
+    /// Marks the directory as unreadable for release 0.1.0, if requested. Must precede the first
+    /// record that this release would misinterpret.
+    fn identify(&mut self) -> Result<(), WriteFailure> {
         let version = self.version();
-        if version == self.folder.stored.version {
+        if version == self.log_dir.stored.version {
             return Ok(());
         }
         let stored = Stored {
             version,
-            ..self.folder.stored
+            ..self.log_dir.stored
         };
-        self.folder.identify(stored)
+        self.log_dir.identify(stored)
     }
 
-    /// Goes to the next segment when this one is too short.
-    fn place(&mut self, length: u64) -> Result<(), Trouble> {
+    /// Switches to the next segment if `length` bytes do not fit this one.
+    fn place(&mut self, length: u64) -> Result<(), WriteFailure> {
         let has_room = self.segment.end + length <= self.segment.length;
         if has_room && self.state.prepared.is_none() {
             return Ok(());
@@ -312,7 +315,7 @@ impl Writer {
     }
 
     /// Writes the group in the buffer. It counts only after [`sync`](Self::sync).
-    fn write(&mut self) -> Result<UnsyncedGroup, Trouble> {
+    fn write(&mut self) -> Result<UnsyncedGroup, WriteFailure> {
         let segment = &mut self.segment;
         let group =
             self.state
@@ -320,10 +323,10 @@ impl Writer {
                 .finish(segment.seed, segment.end, self.sequence + 1, self.chain);
         let length = group.length();
         let end = segment.end + length;
-        // Overwriting zeros costs a sync less than writing into room that was only set aside, whose
-        // extent must be marked as written. From some tens of KiB a group on, writing everything twice
-        // costs more than that, and others on the same disk wait for the zeros. Zeros after a small group
-        // among large ones do not pay either.
+        // Overwriting zeros makes a sync cheaper than writing into preallocated space, whose extent
+        // must be marked as written. For write groups above some tens of KiB, writing everything
+        // twice costs more than it saves, and delays other users of the disk. The average keeps an
+        // occasional small write group from triggering it.
         let ahead = self.options.zero_ahead;
         self.state.usual = (7 * self.state.usual + length) / 8;
         let pays = length.max(self.state.usual) < ahead / 32;
@@ -336,8 +339,8 @@ impl Writer {
         let path = &segment.path;
         if let Err(error) = written {
             let trouble = trouble("write", path)(error);
-            if matches!(trouble, Trouble::Full) {
-                // Roll the half-written group back; the length comes back with the next write.
+            if matches!(trouble, WriteFailure::Full) {
+                // Roll back the partial write group. The next write extends the file again.
                 segment
                     .file
                     .set_len(segment.end)
@@ -368,7 +371,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The group is on disk.
+    /// Reports the write group as durable, and applies its releases.
     fn acknowledge(&mut self) -> Result<(), DiskFailure> {
         let state = &mut self.state;
         state.acknowledged.clear();
@@ -395,9 +398,9 @@ impl Writer {
         self.delete()
     }
 
-    /// Deletes the oldest segment if nothing in it is needed. One at a time, for giving back its room takes
-    /// as long as some dozens of syncs, and a snapshot may release a GiB; but all of them while the disk is
-    /// full.
+    /// Deletes the oldest segment if it is fully released. Only one per call, because freeing its
+    /// space takes as long as dozens of syncs, and a snapshot may release a GiB. On a full disk,
+    /// deletes all released segments.
     fn delete(&mut self) -> Result<(), DiskFailure> {
         let mut numbers = Vec::new();
         while let Some(number) = self.ledger.deletable() {
@@ -417,15 +420,16 @@ impl Writer {
         self.report_length();
         self.remove(&numbers);
         if self.state.full {
-            // Only then is the room needed at once; otherwise this sync would only delay the next group.
-            settled(self.folder.sync_names())?;
+            // Only a full disk needs the space immediately. Otherwise this sync would just delay
+            // the next write group.
+            settled(self.log_dir.sync_names())?;
             self.state.retry_at = Some(self.inbox.now());
         }
         Ok(())
     }
 
     fn remove(&mut self, numbers: &[u64]) {
-        let undeleted = self.folder.delete(numbers);
+        let undeleted = self.log_dir.delete(numbers);
         if let Some(first) = &undeleted
             && self.state.delete_at.is_none()
         {
@@ -437,7 +441,7 @@ impl Writer {
     fn report_length(&mut self) {
         let room = match self.state.full {
             true => 0,
-            false => self.folder.room(self.ledger.count()),
+            false => self.log_dir.room(self.ledger.count()),
         };
         let limit = self.options.reclaim_segments;
         let length = self.ledger.length();
@@ -445,39 +449,39 @@ impl Writer {
             .set_length(length, self.ledger.reclaim(limit, room));
     }
 
-    /// Goes on in a new segment. May be called again after [`Trouble::Full`].
-    fn roll(&mut self, length: u64) -> Result<(), Trouble> {
+    /// Switches to a new segment. May be retried after [`WriteFailure::Full`].
+    fn roll(&mut self, length: u64) -> Result<(), WriteFailure> {
         // A segment created in a directory that replaced ours would pass every later check.
-        self.check_directory().map_err(Trouble::Broken)?;
+        self.check_directory().map_err(WriteFailure::Broken)?;
         let segment = match self.state.prepared.take() {
             Some(segment) => segment,
             None => {
                 let header = self.next_header();
                 let length = header.end() + length;
-                self.folder.make(&header, length)?
+                self.log_dir.make(&header, length)?
             }
         };
         let stored = Stored {
             version: self.version(),
             segment: segment.number,
             sequence: self.sequence,
-            ..self.folder.stored
+            ..self.log_dir.stored
         };
-        if let Err(trouble) = self.folder.identify(stored) {
+        if let Err(trouble) = self.log_dir.identify(stored) {
             self.state.prepared = Some(segment);
             return Err(trouble);
         }
         self.ledger.open(segment.number, segment.length);
         self.segment = segment;
         self.report_length();
-        if !self.folder.reserve {
+        if !self.log_dir.reserve {
             self.note_full();
         }
         Ok(())
     }
 
     fn next_header(&self) -> SegmentHeader {
-        let stored = &self.folder.stored;
+        let stored = &self.log_dir.stored;
         SegmentHeader {
             cluster: stored.cluster,
             node: stored.node,
@@ -499,19 +503,19 @@ impl Writer {
         self.delete()
     }
 
-    /// Writes an empty group: what the one before it held is acknowledged.
+    /// Writes an empty write group, which proves that the previous one was synced.
     fn seal(&mut self) -> Result<(), DiskFailure> {
         self.state.unsealed = None;
         self.state.group.start(&self.state.acknowledged);
         let length = self.state.group.length();
-        // A full disk goes without: the next group seals as well.
+        // Skip the seal on a full disk: the next write group serves as one.
         match self.place(length).and_then(|()| self.write()) {
             Ok(group) => {
                 self.sync(group)?;
                 self.state.acknowledged.clear();
             }
-            Err(Trouble::Full) => {}
-            Err(Trouble::Broken(failure)) => return Err(failure),
+            Err(WriteFailure::Full) => {}
+            Err(WriteFailure::Broken(failure)) => return Err(failure),
         }
         Ok(())
     }
@@ -526,7 +530,7 @@ impl Writer {
         }
     }
 
-    /// Looks whether a full disk has room again, if it is time.
+    /// If a retry is due, checks whether the full disk has space again.
     fn retry(&mut self) -> Result<(), DiskFailure> {
         match self.state.retry_at {
             Some(at) if at <= self.inbox.now() => self.replenish(),
@@ -534,9 +538,9 @@ impl Writer {
         }
     }
 
-    /// The disk has room again once it has room for a reserve.
+    /// The disk stops counting as full once the reserve can be created again.
     fn replenish(&mut self) -> Result<(), DiskFailure> {
-        if settled(self.folder.replenish())? {
+        if settled(self.log_dir.replenish())? {
             self.state.full = false;
             self.state.retry_at = None;
             self.completion.full(false);
@@ -554,31 +558,31 @@ impl Writer {
         while self.ledger.deletable().is_some() {
             self.delete()?;
         }
-        if !self.folder.undeleted.is_empty() {
+        if !self.log_dir.undeleted.is_empty() {
             self.remove(&[]);
         }
         let stored = Stored {
             version: self.version(),
             sequence: self.sequence,
-            ..self.folder.stored
+            ..self.log_dir.stored
         };
-        if stored != self.folder.stored {
-            settled(self.folder.identify(stored))?;
+        if stored != self.log_dir.stored {
+            settled(self.log_dir.identify(stored))?;
         }
         Ok(())
     }
 }
 
-/// Whether it worked; a full disk is no failure.
-fn settled(tried: Result<(), Trouble>) -> Result<bool, DiskFailure> {
+/// Whether the operation succeeded. A full disk yields false rather than an error.
+fn settled(tried: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
     match tried {
         Ok(()) => Ok(true),
-        Err(Trouble::Full) => Ok(false),
-        Err(Trouble::Broken(failure)) => Err(failure),
+        Err(WriteFailure::Full) => Ok(false),
+        Err(WriteFailure::Broken(failure)) => Err(failure),
     }
 }
 
-/// Adds `append` to what a group holds: of each protocol group the first and the last record.
+/// Adds `append` to the per-group LSN ranges of a write group.
 fn note(written: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
     if append.count() == 0 {
         return;

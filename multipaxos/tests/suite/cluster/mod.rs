@@ -1,4 +1,4 @@
-//! A simulated cluster: virtual time, one millisecond a link, disks that write at once, links to cut.
+//! A simulated cluster with virtual time, 1 ms links that can be cut, and synchronous disks.
 
 use consensus_core::{
     Algorithm, Boot, DiskId, Index, Input, Lsn, Members, NodeId, Outlet, Protocol, Stepper, Time,
@@ -51,18 +51,18 @@ struct Node {
     timers: BTreeMap<Timer, Time>,
 }
 
-/// Nodes 1 to n and what is under way between them.
+/// Nodes 1 to n and their messages in flight.
 pub(crate) struct Cluster {
     options: Options,
     members: Members,
     nodes: BTreeMap<NodeId, Node>,
     wire: BTreeMap<(Time, u64), (NodeId, NodeId, Message)>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// How long a link needs for a byte of payload, in nanoseconds, and when it has carried all that it was given.
+    /// For each slow link: nanoseconds per payload byte, and when it becomes idle.
     slow: BTreeMap<(NodeId, NodeId), (u64, Time)>,
     now: Time,
     chance: u64,
-    /// Everything that ever left a node.
+    /// Every message ever sent.
     pub(crate) sent: Vec<(u16, u16, Message)>,
     events: Vec<(NodeId, Event)>,
 }
@@ -142,20 +142,20 @@ impl Cluster {
         &self.nodes[&NodeId(node)].protocol
     }
 
-    /// The end of a node, and what its disk holds.
+    /// Stops a node, and returns its records.
     pub(crate) fn stop(&mut self, node: u16) -> Vec<Record> {
         self.nodes
             .remove(&NodeId(node))
             .map_or(Vec::new(), |n| n.disk)
     }
 
-    /// Nothing passes between the two any more, in either direction.
+    /// Cuts the link between two nodes in both directions.
     pub(crate) fn cut(&mut self, a: u16, b: u16) {
         self.cut.insert((NodeId(a), NodeId(b)));
         self.cut.insert((NodeId(b), NodeId(a)));
     }
 
-    /// From `a` to `b`, entries need so long a byte; what carries none overtakes them.
+    /// Limits the payload bandwidth from `a` to `b`. Messages without payload are not delayed.
     pub(crate) fn slow_down(&mut self, a: u16, b: u16, nanos_a_byte: u64) {
         let idle = (nanos_a_byte, Time::ZERO);
         self.slow.insert((NodeId(a), NodeId(b)), idle);
@@ -291,18 +291,18 @@ impl Cluster {
         self.nodes[&NodeId(node)].protocol.status()
     }
 
-    /// What a leader shows of another node.
+    /// A leader's view of another node.
     pub(crate) fn view(&self, leader: u16, of: u16) -> Option<PeerView> {
         let view = self.nodes[&NodeId(leader)].protocol.view()?;
         view.peers.into_iter().find(|peer| peer.node == NodeId(of))
     }
 
-    /// What a node's operator has to mend.
+    /// A node's warning for its operator.
     pub(crate) fn warning(&self, node: u16) -> Option<String> {
         self.nodes[&NodeId(node)].protocol.warning()
     }
 
-    /// The nodes that take themselves for the leader.
+    /// The nodes that consider themselves leader.
     pub(crate) fn leaders(&self) -> Vec<u16> {
         let leads = |(id, node): (&NodeId, &Node)| {
             (node.protocol.status().role == Role::Leader).then_some(id.0)
@@ -310,7 +310,7 @@ impl Cluster {
         self.nodes.iter().filter_map(leads).collect()
     }
 
-    /// What was reported to the application at a node, in order.
+    /// The entries delivered to a node's application, in order.
     pub(crate) fn told(&self, node: u16) -> Vec<Told> {
         let mut told = Vec::new();
         for (_, event) in self.events.iter().filter(|(at, _)| at.0 == node) {

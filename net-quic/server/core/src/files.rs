@@ -15,7 +15,7 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     writable(path).and_then(|()| replace(path, bytes))
 }
 
-/// Fails for a write-protected file, which its owner wants to keep: another one could take its place.
+/// Fails for a write-protected file, which a rename could replace against its owner's wish.
 fn writable(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => File::options().write(true).open(path).map(drop),
@@ -23,8 +23,8 @@ fn writable(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Puts a new file in the place of an old one, with the same owner and rights. Where no other can take its place, the old one
-/// is written.
+/// Atomically replaces a file, preserving its owner and permissions. If it cannot be replaced, it
+/// is written in place.
 ///
 /// # Errors
 /// When it cannot be written.
@@ -48,7 +48,8 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
         new.write_all(bytes)?;
         if let Ok(before) = &before {
             new.set_permissions(before.permissions())?;
-            // Nodes of another user read the `revoked.pem` that root writes. Others than root can give no file away.
+            // Nodes that run as another user must be able to read a `revoked.pem` that root writes.
+            // Only root can change the owner, so ignore failures.
             let _ = fchown(&new, Some(before.uid()), Some(before.gid()));
         }
         // Some file systems notice only here that they are full.
@@ -57,7 +58,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     })();
     match written {
         Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
-            // After an error of the disk, the other file may be the only whole one.
+            // After a disk error, the temporary file may be the only complete copy.
             write_in_place(&target, bytes).map_err(|error| {
                 let beside = Path::new(&beside).display();
                 io::Error::new(error.kind(), format!("{error}; {beside} has the new text"))
@@ -68,8 +69,8 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Whether no other file can take the place of one, although that may be writable: it is mounted by itself, as into a
-/// container, or in a folder of another user.
+/// Whether the error means that the file cannot be replaced, although it may be writable: it is a
+/// mount point, as in a container, or in another user's directory.
 fn cannot_be_replaced(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -77,8 +78,8 @@ fn cannot_be_replaced(error: &io::Error) -> bool {
     )
 }
 
-/// Writes to a file that no other can take the place of. On a full disk it stays as it was; a crash may leave parts of both
-/// texts, but no empty file.
+/// Overwrites a file in place. On a full disk it is left unchanged. A crash may leave a mix of both
+/// contents, but never an empty file.
 ///
 /// # Errors
 /// When there is no such file, or it cannot be written.
@@ -88,7 +89,8 @@ pub fn write_in_place(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let kept = usize::try_from(before).map_or(bytes.len(), |before| before.min(bytes.len()));
     let (start, rest) = bytes.split_at(kept);
     if !rest.is_empty() {
-        // Only this needs more of the disk, and the old text is whole until it is there.
+        // Append first: only this needs more space, and the old content stays intact until it
+        // succeeds.
         let added = file.write_all_at(rest, before);
         let added = added.and_then(|()| file.sync_all());
         added.inspect_err(|_| drop(file.set_len(before)))?;

@@ -15,7 +15,7 @@ pub enum Coordinator {
     Together,
     /// At a node of its own, after the participants.
     Apart,
-    /// At nodes of its own, after the participants, on the Raft group that they form.
+    /// On a Raft group of separate nodes, numbered after the participants.
     Replicated,
 }
 
@@ -53,10 +53,10 @@ pub trait PlacedVisitor {
 pub struct LogChoices {
     /// Bytes of commands between two snapshots; zero: never.
     pub snapshot_bytes: usize,
-    /// The shortest election timeout. None: the default, which follows the round trip.
+    /// The minimum election timeout. By default it adapts to the round-trip time.
     pub election_timeout: Option<Duration>,
-    /// Of two-phase commit: so many shards take part in transactions, each a Raft group on all nodes. None: the nodes
-    /// themselves take part.
+    /// For two-phase commit: the number of shards, each a Raft group on all nodes. If `None`, the
+    /// nodes themselves are the participants.
     pub shards: Option<u16>,
 }
 

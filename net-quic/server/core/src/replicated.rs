@@ -1,5 +1,5 @@
-//! Two-phase commit whose coordinator is replicated by a log: which group hosts it, and the name that it has in reports
-//! and data folders.
+//! Two-phase commit with a replicated coordinator: the type of group that hosts it, and its name in
+//! reports and data directories.
 
 use consensus_core::{
     Algorithm, Boot, Members, NodeId,

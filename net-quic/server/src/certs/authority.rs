@@ -27,16 +27,17 @@ use std::path::Path;
 /// # Errors
 /// A refusal if there is no old CA, the new CA has already issued certificates or its key is
 /// unreadable, or a file cannot be written.
-pub(super) fn replace(folder: &Path) -> anyhow::Result<u8> {
-    let file = folder.join("ca.pem");
+pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
+    let file = directory.join("ca.pem");
     let named = || certificates_in(&file).map_or(0, |all| all.len());
     let before = named();
-    let key = folder.join("ca.key").display().to_string();
-    let authority = ClusterCa::replace(folder).map_err(|error| {
+    let key = directory.join("ca.key").display().to_string();
+    let authority = ClusterCa::replace(directory).map_err(|error| {
         let error = refused(error);
         match before > 1 && error.to_string().contains(&key) {
             true => refusal(format!(
-                "{error}. If the key of the new authority is lost or has leaked, delete {key} and repeat this command"
+                "{error}. If the key of the new CA is lost or has leaked, delete {key} and repeat \
+                 this command"
             )),
             false => error,
         }
@@ -44,38 +45,37 @@ pub(super) fn replace(folder: &Path) -> anyhow::Result<u8> {
     let after = named();
     let is_resumed = after == before;
     let if_leaked = format!("If its key has leaked too, delete {key} and repeat this command");
-    if is_resumed && has_renewed(&authority, folder) {
+    if is_resumed && has_renewed(&authority, directory) {
         return Err(refusal(format!(
-            "nothing was changed: the new authority of an earlier `--replace ca` has issued certificates already. If a later step \
-             was cut off, go on with {} once all nodes and clients have read ca.pem. {if_leaked}",
-            command(folder, "--renew")
+            "nothing was changed: the new CA from an earlier `--replace ca` has already issued \
+             certificates. If a later step was interrupted, continue with {} once all nodes and \
+             clients have loaded ca.pem. {if_leaked}",
+            command(directory, "--renew")
         )));
     }
     crate::output::showln!("authorities  {}", file.display());
     if is_resumed {
         crate::output::eshowln!(
-            "this goes on with the new authority of an earlier `--replace ca`. {if_leaked}"
+            "resuming with the new CA from an earlier `--replace ca`. {if_leaked}"
         );
     }
     let (others, again) = match after {
-        0..=2 => ("the old authority", ""),
-        _ => (
-            "the earlier authorities",
-            ", also where you have copied it before",
-        ),
+        0..=2 => ("the old CA", ""),
+        _ => ("the earlier CAs", ", even if you have copied it before"),
     };
     crate::output::eshowln!(
-        "{} names {others} and the new one. Copy it to all nodes and clients{again}. {READ_BY}. When all have read it: {}",
+        "{} contains {others} and the new one. Copy it to all nodes and clients{again}. {READ_BY}. \
+         Once all have loaded it, run {}",
         file.display(),
-        command(folder, "--renew")
+        command(directory, "--renew")
     );
     Ok(DONE)
 }
 
 /// Whether this CA has issued any certificate in the directory.
-fn has_renewed(authority: &ClusterCa, folder: &Path) -> bool {
+fn has_renewed(authority: &ClusterCa, directory: &Path) -> bool {
     // Listing fails if there are no certificates.
-    let listing = Listing::of(folder).ok();
+    let listing = Listing::of(directory).ok();
     let files = listing.map(|all| [all.with_keys, all.without_keys].concat());
     files.into_iter().flatten().any(|file| {
         // An unreadable file may belong to another program.
@@ -89,12 +89,13 @@ fn has_renewed(authority: &ClusterCa, folder: &Path) -> bool {
 ///
 /// # Errors
 /// A refusal if `ca.pem` cannot be read.
-pub(super) fn after_renewal(folder: &Path) -> anyhow::Result<()> {
-    let trusted = certificates_in(&folder.join("ca.pem")).map_err(refused)?;
+pub(super) fn after_renewal(directory: &Path) -> anyhow::Result<()> {
+    let trusted = certificates_in(&directory.join("ca.pem")).map_err(refused)?;
     if trusted.len() > 1 {
         crate::output::eshowln!(
-            "ca.pem names another authority too. When all nodes and clients use these certificates: {}",
-            command(folder, "--drop-old-ca")
+            "ca.pem still contains another CA. Once all nodes and clients use these certificates, \
+             run {}",
+            command(directory, "--drop-old-ca")
         );
     }
     Ok(())
@@ -104,10 +105,10 @@ pub(super) fn after_renewal(folder: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// A refusal if a certificate is still from another CA, or a file cannot be written.
-pub(super) fn drop_old(folder: &Path) -> anyhow::Result<u8> {
-    let _locked = lock(folder);
-    let authority = ClusterCa::load(folder).map_err(refused)?;
-    let listing = Listing::of(folder)?;
+pub(super) fn drop_old(directory: &Path) -> anyhow::Result<u8> {
+    let _locked = lock(directory);
+    let authority = ClusterCa::load(directory).map_err(refused)?;
+    let listing = Listing::of(directory)?;
     let with_keys = listing.with_keys.iter().map(|file| (file, ""));
     let without_keys = listing.without_keys.iter().map(|file| {
         let before = "copy its key here, or remove the certificate if it is no longer used; then ";
@@ -118,28 +119,29 @@ pub(super) fn drop_old(folder: &Path) -> anyhow::Result<u8> {
         let own = chain.first().map(|der| der[..].into());
         if !own.is_some_and(|own| authority.has_issued(&own)) {
             return Err(refusal(format!(
-                "the certificate in {} is of the old authority, and would be refused: first {before}{}, and take the new ones \
-                 to their machines",
+                "the certificate in {} was issued by the old CA and would be rejected: first \
+                 {before}{}, and copy the new certificates to their machines",
                 file.display(),
-                command(folder, "--renew")
+                command(directory, "--renew")
             )));
         }
     }
-    authority.save(folder).map_err(refused)?;
-    let file = folder.join("ca.pem");
+    authority.save(directory).map_err(refused)?;
+    let file = directory.join("ca.pem");
     crate::output::showln!("authority  {}", file.display());
     crate::output::eshowln!(
-        "{} names the new authority alone. Copy it to all nodes and clients, which trust the old one until then. {READ_BY}",
+        "{} now contains only the new CA. Copy it to all nodes and clients, which trust the old \
+         one until then. {READ_BY}",
         file.display()
     );
     Ok(DONE)
 }
 
-fn command(folder: &Path, flag: &str) -> String {
-    let folder = folder.to_string_lossy();
+fn command(directory: &Path, flag: &str) -> String {
+    let directory = directory.to_string_lossy();
     format!(
         "`{} certs {} {flag}`",
         crate::program::name(),
-        quoted(&folder)
+        quoted(&directory)
     )
 }

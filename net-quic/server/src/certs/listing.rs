@@ -19,9 +19,9 @@ pub(super) struct Listing {
 impl Listing {
     /// # Errors
     /// A refusal if the directory cannot be read or holds no key.
-    pub(super) fn of(folder: &Path) -> anyhow::Result<Self> {
+    pub(super) fn of(directory: &Path) -> anyhow::Result<Self> {
         let (mut with_keys, mut without_keys) = (Vec::new(), Vec::new());
-        for entry in fs::read_dir(folder).map_err(refused)? {
+        for entry in fs::read_dir(directory).map_err(refused)? {
             let entry = entry.map_err(refused)?;
             let (file, name) = (entry.path(), entry.file_name());
             let name = name.to_string_lossy();
@@ -40,9 +40,9 @@ impl Listing {
             }
         }
         if with_keys.is_empty() {
-            let folder = folder.display();
+            let directory = directory.display();
             return Err(refusal(format!(
-                "{folder} holds no certificate with its key beside it"
+                "{directory} holds no certificate with its key next to it"
             )));
         }
         with_keys.sort();

@@ -25,25 +25,25 @@ const LIST: &str = "X509 CRL";
 ///
 /// # Errors
 /// A refusal if there is no such identity, or a file cannot be written.
-pub(super) fn run(folder: &Path, name: &str, validity: Duration) -> anyhow::Result<u8> {
+pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::Result<u8> {
     // Without the lock, a concurrent command could write a CRL that lacks this one's certificates.
-    let _locked = lock(folder);
+    let _locked = lock(directory);
     let files = Files {
-        certificate: folder.join(format!("{name}.pem")),
-        key: folder.join(format!("{name}.key")),
-        authority: folder.join("ca.pem"),
+        certificate: directory.join(format!("{name}.pem")),
+        key: directory.join(format!("{name}.key")),
+        authority: directory.join("ca.pem"),
     };
     let none = || {
         refusal(format!(
             "--replace {name}: {} has no certificate of a node, a client or an operator of that name",
-            folder.display()
+            directory.display()
         ))
     };
     // A `.pem` file without a key may be something else, such as this command's CRL.
     if !files.certificate.exists() || !files.key.exists() {
         return Err(none());
     }
-    let authority = ClusterCa::load(folder).map_err(refused)?;
+    let authority = ClusterCa::load(directory).map_err(refused)?;
     // Do not read the key: after an interruption it may not match the new certificate.
     let mut old = certificates_in(&files.certificate).map_err(refused)?;
     let named = old.first().and_then(|der| Name::of(&der[..].into()).ok());
@@ -51,14 +51,14 @@ pub(super) fn run(folder: &Path, name: &str, validity: Duration) -> anyhow::Resu
     let role = role.filter(|role| *role != Role::Authority);
     let role = role.ok_or_else(none)?;
     // Also revoke earlier certificates for the same key, which stay valid until they expire.
-    let earlier = folder.join(format!("{name}.old.pem"));
+    let earlier = directory.join(format!("{name}.old.pem"));
     if earlier.exists() || earlier.is_symlink() {
         old.extend(certificates_in(&earlier).map_err(refused)?);
     }
     // The file may hold the whole chain. Revoking the CA certificate would lock out every node that
     // presents its chain.
     old.retain(|der| Name::of(&der[..].into()).is_ok_and(|name| name.role == role));
-    let list = folder.join("revoked.pem");
+    let list = directory.join("revoked.pem");
     let before = text_of(&list).map_err(refused)?;
     let whose = match role {
         Role::Node(node) => format!("node {node}"),
@@ -85,7 +85,7 @@ fn text_of(list: &Path) -> anyhow::Result<String> {
     let read = || match fs::read(list) {
         Err(error) if error.kind() == ErrorKind::NotFound => match fs::read_link(list) {
             Ok(target) => anyhow::bail!(
-                "it links to {}, which is not there: mount its disk",
+                "it links to {}, which does not exist: mount its disk",
                 target.display()
             ),
             Err(_) => Ok(String::new()),
@@ -121,7 +121,7 @@ pub(super) fn certificates_in(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
         // A truncated block may still be valid base64.
         let mut names = chain.iter().map(|der| Name::of(&der[..].into()));
         let is_damaged = names.any(|name| matches!(name, Err(NameError::Unparsable)));
-        anyhow::ensure!(!is_damaged, "a certificate in it is damaged");
+        anyhow::ensure!(!is_damaged, "it contains a damaged certificate");
         Ok(chain)
     };
     read().with_context(|| format!("cannot read {}", file.display()))
@@ -168,7 +168,7 @@ fn blocks(text: &str, label: &str) -> anyhow::Result<Vec<Vec<u8>>> {
         BASE64_STANDARD.decode(body)
     });
     let decoded: Result<_, _> = decoded.collect();
-    decoded.with_context(|| format!("a block `{label}` is damaged"))
+    decoded.with_context(|| format!("a `{label}` block is damaged"))
 }
 
 fn begin(label: &str) -> String {
@@ -245,23 +245,23 @@ mod tests {
     #[test]
     fn a_key_is_replaced_whose_file_holds_the_whole_chain() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let folder = dir.path().to_owned();
-        crate::certs::write(&folder, ClusterId(7), 1, Duration::from_secs(3600)).expect("files");
-        let read = |name: &str| certificates_in(&folder.join(name)).expect("it is good");
+        let directory = dir.path().to_owned();
+        crate::certs::write(&directory, ClusterId(7), 1, Duration::from_secs(3600)).expect("files");
+        let read = |name: &str| certificates_in(&directory.join(name)).expect("it is good");
         let (own, authority) = (read("node-1.pem").remove(0), read("ca.pem").remove(0));
         let chain = pem(CERTIFICATE, &own) + &pem(CERTIFICATE, &authority);
         // Some tools write this label, and comments in a legacy encoding.
         let chain = chain.replace("CERTIFICATE", "X509 CERTIFICATE");
         let chain = [b"Schl\xfcssel\n", chain.as_bytes()].concat();
-        fs::write(folder.join("node-1.pem"), chain).expect("it is ours");
+        fs::write(directory.join("node-1.pem"), chain).expect("it is ours");
         // DER, as `ClusterCa::revoke` returns it.
-        let ca = ClusterCa::load(&folder).expect("it is good");
+        let ca = ClusterCa::load(&directory).expect("it is good");
         let client = read("client.pem").remove(0);
         let list = ca.revoke(&[&client[..].into()]).expect("a list");
-        fs::write(folder.join("revoked.pem"), &list).expect("it is ours");
+        fs::write(directory.join("revoked.pem"), &list).expect("it is ours");
 
-        run(&folder, "node-1", Duration::from_secs(3600)).expect("it is revoked");
-        let text = text_of(&folder.join("revoked.pem")).expect("it is good");
+        run(&directory, "node-1", Duration::from_secs(3600)).expect("it is revoked");
+        let text = text_of(&directory.join("revoked.pem")).expect("it is good");
         assert_eq!(
             blocks(&text, CERTIFICATE).expect("they are whole"),
             std::slice::from_ref(&own)
@@ -277,12 +277,12 @@ mod tests {
     #[test]
     fn a_list_that_cannot_be_read_is_no_empty_one() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let folder = dir.path().to_owned();
-        let (missing, link) = (folder.join("missing"), folder.join("revoked.pem"));
+        let directory = dir.path().to_owned();
+        let (missing, link) = (directory.join("missing"), directory.join("revoked.pem"));
         let none = text_of(&missing);
         std::os::unix::fs::symlink(&missing, &link).expect("a link");
         // Neither a directory nor a dangling symlink can be read.
-        let errors = [&folder, &link].map(|list| (list, text_of(list).expect_err("no list")));
+        let errors = [&directory, &link].map(|list| (list, text_of(list).expect_err("no list")));
         assert_eq!(none.expect("it is really absent"), "");
         for (list, error) in errors {
             assert!(

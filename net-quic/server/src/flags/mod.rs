@@ -47,29 +47,29 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
 
-    /// Format the data folder if it has not been formatted yet, and end. A node never starts on an
-    /// unformatted folder, so that a blank disk cannot vote in place of the lost one
+    /// Format the data directory unless it is already formatted, and exit. A node never starts on
+    /// an unformatted directory, so that a blank disk cannot vote in place of a lost one
     #[arg(long)]
     pub format: bool,
 
-    /// Check whether the node would start with this configuration, and end; nothing is started or written.
-    /// Every problem is a line of its own
+    /// Check whether the node would start with this configuration, and exit. Starts and writes
+    /// nothing, and prints one line per problem
     #[arg(long, conflicts_with_all = ["format", "rejoin"])]
     pub check: bool,
 
-    /// The node's disk is lost or damaged: rename the data folder, format a new one, have the group (raft or
-    /// multipaxos) readmit the node as a learner, start, and vote once it has caught up. DIR holds an
-    /// operator's certificate, as `certs` writes it
+    /// Replace a lost or damaged disk (raft, multipaxos, shards): rename the data directory, format
+    /// a new one, have the group readmit the node as a learner, start it, and promote it once it
+    /// has caught up. DIR holds an operator certificate, as written by `certs`
     #[arg(long, value_name = "DIR", conflicts_with = "format")]
     pub rejoin: Option<PathBuf>,
 }
 
-/// Makes a cluster authority, and certificates for its nodes and a client.
+/// Creates a certificate authority (CA), and certificates for nodes, a client and an operator.
 ///
 /// Exit status: 0; 2 when they cannot be made.
 #[derive(Args, Clone, Debug)]
 pub struct CertsFlags {
-    /// Where to write them; created if needed, and must not hold certificates yet
+    /// Output directory; created if needed, and must not hold certificates yet
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
 
@@ -83,32 +83,34 @@ pub struct CertsFlags {
           value_parser = value::days)]
     pub days: u32,
 
-    /// DIR holds the authority: renew all certificates there, for the same keys. A node reads its certificate when it
-    /// starts; while it runs, `node` reads it on SIGHUP, and a program with a `ClusterDir` within an hour
+    /// Renew all certificates in DIR, which must hold the CA, and keep their keys. A running `node`
+    /// reloads its certificate on SIGHUP, and a program that uses `ClusterDir` within an hour
     #[arg(long, conflicts_with = "nodes")]
     pub renew: bool,
 
-    /// The key in DIR/NAME.key may have leaked: issue another and its certificate, and revoke all certificates of the
-    /// old key in DIR/revoked.pem. NAME is such as node-2, client or operator. For ca, the key of the authority, which may
-    /// also be lost: make another authority, which DIR/ca.pem names beside the old one, and say what to do next
+    /// Replace the key DIR/NAME.key, for example after a leak: issue a new key and certificate, and
+    /// revoke all certificates of the old key in DIR/revoked.pem. NAME is, for example, node-2,
+    /// client or operator. With NAME = ca, replace a leaked or lost CA key: create a new CA, add it
+    /// to DIR/ca.pem, and print the next step
     #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "renew"])]
     pub replace: Option<String>,
 
-    /// The last step after `--replace ca`: remove the old authority from DIR/ca.pem
+    /// The last step after `--replace ca`: remove the old CA from DIR/ca.pem
     #[arg(long, conflicts_with_all = ["nodes", "renew", "replace"])]
     pub drop_old_ca: bool,
 }
 
-/// Inspects and verifies a stopped node's log; changes nothing.
+/// Inspects and verifies a stopped node's write-ahead log, without changing it.
 ///
-/// Exit status: 0; 1 when the log is damaged; 2 when there is no log to read.
+/// Exit status: 0 on success; 1 if the log is damaged; 2 if there is no log to read.
 #[derive(Args, Clone, Debug)]
 pub struct WalFlags {
     /// The node's data folder
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
 
-    /// Show one entry of a replicated log instead (raft, multipaxos), such as one at which an application panics
+    /// Show one entry of a replicated log instead (raft, multipaxos), such as one that makes the
+    /// application panic
     #[arg(long, value_name = "INDEX")]
     pub entry: Option<u64>,
 
@@ -151,7 +153,7 @@ pub enum Durability {
     Memory,
 }
 
-/// Reads the command line. Otherwise prints an error or the help text, and returns the exit status.
+/// Parses the command line. On failure prints the error or help text, and returns the exit status.
 pub fn parse<P: Parser>() -> Result<P, ExitCode> {
     parse_from(std::env::args_os()).map_err(|(text, error)| {
         if error {
@@ -164,7 +166,8 @@ pub fn parse<P: Parser>() -> Result<P, ExitCode> {
     })
 }
 
-/// The same for any arguments. The error has the text to print, and whether it is an error.
+/// Like [`parse`], for any arguments. The error holds the text to print, and whether it is an error
+/// message.
 pub fn parse_from<P: Parser>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<P, (String, bool)> {

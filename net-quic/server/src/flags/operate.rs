@@ -12,7 +12,8 @@ use std::{path::PathBuf, str::FromStr};
 /// The addresses of a new cluster's nodes.
 #[derive(Args, Clone, Debug)]
 pub struct At {
-    /// Addresses of the nodes, separated by commas: the first is node 1. IP addresses or host names, with ports
+    /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
+    /// ports
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub at: Vec<HostAddress>,
 }
@@ -20,11 +21,12 @@ pub struct At {
 /// How an operator reaches a cluster of `consensus-node node`.
 #[derive(Args, Clone, Debug)]
 pub struct Reach {
-    /// Any node's configuration: it names all nodes
+    /// The configuration file of any node
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
 
-    /// The folder with the operator's certificate; by default the folder of the authority in the configuration
+    /// The directory with the operator certificate; by default that of the CA certificate in the
+    /// configuration
     #[arg(long, value_name = "DIR")]
     pub operator: Option<PathBuf>,
 }
@@ -32,11 +34,12 @@ pub struct Reach {
 /// The nodes that an operator's command is for: those of `consensus-node node`, or of a service.
 #[derive(Args, Clone, Debug)]
 pub struct Nodes {
-    /// Any node's configuration: it names all nodes
+    /// The configuration file of any node
     #[arg(long, value_name = "FILE", required_unless_present = "cluster")]
     pub config: Option<PathBuf>,
 
-    /// The folder with the operator's certificate; by default the folder of the authority in the configuration
+    /// The directory with the operator certificate; by default that of the CA certificate in the
+    /// configuration
     #[arg(long, value_name = "DIR")]
     pub operator: Option<PathBuf>,
 
@@ -56,12 +59,13 @@ impl Nodes {
 /// The nodes of a service that is built on these crates.
 #[derive(Args, Clone, Debug)]
 pub struct ServiceNodes {
-    /// In place of --config, for nodes of your own service: the folder of its `ClusterDir`
+    /// Instead of --config, for your own service: the directory of its `ClusterDir`
     #[arg(long, value_name = "DIR", requires = "at", conflicts_with_all = ["config", "operator"])]
     pub cluster: Option<PathBuf>,
 
-    /// With --cluster: the addresses of the founders, separated by commas, in the order that the service gives them. For a
-    /// node that joined later add its number, as in 4=10.0.0.4:4700: needed once no founder is a member
+    /// With --cluster: the addresses of the initial members, separated by commas, in the order that
+    /// the service lists them. Prefix a node that joined later with its ID, as in 4=10.0.0.4:4700;
+    /// this is required once no initial member remains
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -72,12 +76,12 @@ pub struct ServiceNodes {
     pub at: Vec<NodeAt>,
 }
 
-/// Where a node of a service is.
+/// The address of one of a service's nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeAt {
-    /// Its number. None for a founder, which has that of its place in the list.
+    /// `None` for an initial member, whose ID follows from its position in the list.
     pub node: Option<NodeId>,
-    /// Where others reach it.
+    /// The address at which other nodes reach it.
     pub host: HostAddress,
 }
 
@@ -101,15 +105,16 @@ impl FromStr for NodeAt {
     }
 }
 
-/// Creates everything that a new cluster needs: authority, certificates, configurations, disks.
+/// Bootstraps a new cluster: creates its CA, certificates, configuration files and data
+/// directories.
 ///
-/// All of it goes into one folder. Copy to each node its own node-N.toml, node-N.pem, node-N.key and data-N,
-/// and ca.pem. Keep ca.key where it is.
+/// Everything is written to one directory. Copy node-N.toml, node-N.pem, node-N.key, data-N and
+/// ca.pem to node N. Do not copy ca.key to the nodes.
 ///
-/// Exit status: 0; 2 when it cannot be made.
+/// Exit status: 0 on success; 2 if the cluster cannot be created.
 #[derive(Args, Clone, Debug)]
 pub struct FoundFlags {
-    /// The folder to create; must not exist yet
+    /// The directory to create; must not exist yet
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
 
@@ -125,18 +130,18 @@ pub struct FoundFlags {
     )]
     pub algorithm: String,
 
-    /// Shards of twophase, each a Raft group with a replica on every node
+    /// Number of shards (twophase); each is a Raft group with a replica on every node
     #[arg(long, value_name = "N", value_parser = value::count::<u16>(1..=64))]
     pub shards: Option<u16>,
 
-    /// Make no data folders: `node --format` makes each one at its machine
+    /// Create no data directories; run `node --format` on each machine instead
     #[arg(long)]
     pub disks_later: bool,
 }
 
 /// Changes the membership of a running cluster (raft, multipaxos), or its leader.
 ///
-/// Exit status: 0; 2 when it is not done.
+/// Exit status: 0 on success; 2 if the change failed or its outcome is unknown.
 #[derive(Args, Clone, Debug)]
 pub struct MembersFlags {
     #[command(flatten)]
@@ -145,7 +150,8 @@ pub struct MembersFlags {
     #[command(flatten)]
     pub what: MembersChange,
 
-    /// One group, where the nodes have several. Without it all are changed; `--lead` and `--cluster` need it
+    /// Change only this group, if the nodes have several; by default all are changed. With several
+    /// groups, `--lead` and `--cluster` require it
     #[arg(long, value_name = "N", conflicts_with = "add")]
     pub group: Option<u32>,
 }
@@ -154,12 +160,12 @@ pub struct MembersFlags {
 #[derive(Args, Clone, Debug)]
 #[group(required = true, multiple = false)]
 pub struct MembersChange {
-    /// Add a new node at this address. Its files are made beside the configuration, where the authority's key
-    /// has to be
+    /// Add a new node at this address. Its files are created next to the configuration file, where
+    /// the CA key must be
     #[arg(long, value_name = "HOST:PORT")]
     pub add: Option<HostAddress>,
 
-    /// Make a learner a voter as soon as it has caught up
+    /// Promote a learner to voter as soon as it has caught up
     #[arg(long, value_name = "N")]
     pub promote: Option<u16>,
 
@@ -167,11 +173,12 @@ pub struct MembersChange {
     #[arg(long, value_name = "N")]
     pub remove: Option<u16>,
 
-    /// Make this node the leader
+    /// Transfer leadership to this node
     #[arg(long, value_name = "N")]
     pub lead: Option<u16>,
 
-    /// Give a node another address, at which it runs already: for nodes that no `[[peer]]` lists
+    /// Record the new address of a node that is already running there; for nodes that no `[[peer]]`
+    /// lists
     #[arg(long = "move", value_name = "N=HOST:PORT")]
     pub moved: Option<MovedNode>,
 }
@@ -179,9 +186,9 @@ pub struct MembersChange {
 /// A node and its new address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MovedNode {
-    /// Its number.
+    /// The node's ID.
     pub node: NodeId,
-    /// Where others reach it now.
+    /// The address at which other nodes now reach it.
     pub to: HostAddress,
 }
 
@@ -191,11 +198,11 @@ impl FromStr for MovedNode {
     fn from_str(text: &str) -> Result<Self, String> {
         let (node, to) = text
             .split_once('=')
-            .ok_or("write the node's number before its address: 4=10.0.0.4:4700")?;
+            .ok_or("write the node ID before the address: 4=10.0.0.4:4700")?;
         let number = node
             .trim()
             .parse()
-            .map_err(|_| format!("`{node}` is no node's number"))?;
+            .map_err(|_| format!("`{node}` is not a node ID"))?;
         Ok(Self {
             node: NodeId(number),
             to: to
@@ -226,14 +233,14 @@ pub struct ChecksumFlags {
 
 /// Takes a backup of a running cluster (raft, multipaxos, shards), or verifies one.
 ///
-/// It is one file with the whole state and checksums; that of a log has the clients' sessions too. It contains
-/// everything that was acknowledged before the command began. Every backup is full. The cluster serves
-/// meanwhile.
+/// A backup is one checksummed file with the full state and, for a replicated log, the client
+/// sessions. It contains everything that was acknowledged before the command began. The cluster
+/// keeps serving during the backup.
 ///
-/// Exit status: 0; 1 when the backup is damaged; 2 when there is none.
+/// Exit status: 0 on success; 1 if the backup is damaged; 2 if no backup could be taken or read.
 #[derive(Args, Clone, Debug)]
 pub struct BackupFlags {
-    /// Where to write it: the file appears when it is complete, and replaces an older one
+    /// The backup file. It appears only once it is complete, and replaces an existing file
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
@@ -241,31 +248,33 @@ pub struct BackupFlags {
     #[arg(long, conflicts_with_all = ["config", "cluster", "operator", "node", "per_second"])]
     pub verify: bool,
 
-    /// Any node's configuration: it names all nodes
+    /// The configuration file of any node
     #[arg(long, value_name = "FILE", required_unless_present_any = ["verify", "cluster"])]
     pub config: Option<PathBuf>,
 
-    /// The folder with the operator's certificate; by default the folder of the authority in the configuration
+    /// The directory with the operator certificate; by default that of the CA certificate in the
+    /// configuration
     #[arg(long, value_name = "DIR")]
     pub operator: Option<PathBuf>,
 
     #[command(flatten)]
     pub service: ServiceNodes,
 
-    /// The group, where the nodes have several: a backup has the data of one
+    /// The group to back up, if the nodes have several; a backup covers one group
     #[arg(long, value_name = "N", conflicts_with = "verify")]
     pub group: Option<u32>,
 
-    /// Take it only from this node; by default from the most up-to-date follower, or another node if that one fails. Not for shards
+    /// Read only from this node. By default the most up-to-date follower is used, or another node
+    /// if that fails. Not for shards
     #[arg(long, value_name = "N")]
     pub node: Option<u16>,
 
-    /// Limit in bytes per second
+    /// Rate limit in bytes per second
     #[arg(long, value_name = "BYTES", default_value = "24MiB", value_parser = value::size::<u64>(1..=u64::MAX))]
     pub per_second: u64,
 }
 
-/// Founds a new cluster from a backup.
+/// Creates a new cluster from a backup.
 ///
 /// It has an identity of its own: nodes and certificates of the old cluster cannot connect to it. The number
 /// of nodes is free. DIR gets the same files as from `init`.
@@ -273,18 +282,19 @@ pub struct BackupFlags {
 /// A backup of shards is written into a new cluster that runs: make that with `init --shards`, start it, and name it with
 /// --config.
 ///
-/// Exit status: 0; 2 when it cannot be restored.
+/// Exit status: 0 on success; 2 if the backup cannot be restored.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreFlags {
     /// The backup
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
-    /// The folder for the new cluster; must not exist yet
+    /// The directory for the new cluster; must not exist yet
     #[arg(value_name = "DIR", required_unless_present_any = ["config", "cluster"])]
     pub directory: Option<PathBuf>,
 
-    /// Addresses of the nodes, separated by commas: the first is node 1. IP addresses or host names, with ports
+    /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
+    /// ports
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -297,21 +307,22 @@ pub struct RestoreFlags {
     #[arg(long, value_name = "NAME")]
     pub algorithm: Option<String>,
 
-    /// For a backup of shards: the configuration of any node of the new cluster
+    /// For a backup of shards: the configuration file of any node of the new cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["directory", "at", "algorithm", "cluster"])]
     pub config: Option<PathBuf>,
 
-    /// With --config: the folder with the operator's certificate; by default the folder of the authority in the configuration
+    /// With --config: the directory with the operator certificate; by default that of the CA
+    /// certificate in the configuration
     #[arg(long, value_name = "DIR", conflicts_with_all = ["directory", "cluster"])]
     pub operator: Option<PathBuf>,
 
-    /// In place of --config, with --at, for nodes of your own service: the folder of its `ClusterDir`
+    /// Instead of --config, with --at, for your own service: the directory of its `ClusterDir`
     #[arg(long, value_name = "DIR", conflicts_with_all = ["directory", "algorithm"])]
     pub cluster: Option<PathBuf>,
 }
 
 impl RestoreFlags {
-    /// The new cluster, if it runs already.
+    /// The nodes of the new cluster, if it is already running.
     pub fn nodes(&self) -> Nodes {
         let founders = self.at.iter().cloned();
         Nodes {
@@ -325,23 +336,24 @@ impl RestoreFlags {
     }
 }
 
-/// Founds a new cluster from the remaining nodes when most are lost for good.
+/// Creates a new cluster from the surviving nodes after a majority is permanently lost.
 ///
-/// First shows what each survivor holds, which is the best, and what may be missing. Changes nothing in their
-/// folders.
+/// First shows what each survivor holds, which is the most up to date, and what may be lost. The
+/// survivors' directories are not modified.
 ///
-/// Exit status: 0; 2 when a survivor cannot be read, or the loss was not accepted.
+/// Exit status: 0 on success; 2 if a survivor cannot be read, or the data loss was not accepted.
 #[derive(Args, Clone, Debug)]
 pub struct RecoverFlags {
-    /// Data folders of the remaining nodes, or copies of them; the nodes must be stopped
+    /// Data directories of the surviving nodes, or copies of them; the nodes must be stopped
     #[arg(value_name = "DATA", required = true)]
     pub survivors: Vec<PathBuf>,
 
-    /// The folder for the new cluster; must not exist yet. When not given, nothing is written
+    /// The directory for the new cluster; must not exist yet. Without it nothing is written
     #[arg(long, value_name = "DIR", requires = "at")]
     pub into: Option<PathBuf>,
 
-    /// Addresses of the nodes, separated by commas: the first is node 1. IP addresses or host names, with ports
+    /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
+    /// ports
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -355,9 +367,10 @@ pub struct RecoverFlags {
     pub accept_loss: bool,
 }
 
-/// Shows every node of a running cluster: its role, its progress, its problems.
+/// Shows the role, progress and problems of every node of a running cluster.
 ///
-/// Exit status: 0; 1 when a node does not answer, or none leads; 2 when no node can be reached.
+/// Exit status: 0 on success; 1 if a node does not respond, or there is no leader; 2 if no node can
+/// be reached.
 #[derive(Args, Clone, Debug)]
 pub struct InspectFlags {
     #[command(flatten)]
@@ -368,16 +381,16 @@ pub struct InspectFlags {
     pub json: bool,
 }
 
-/// Reads a key of the store that `node` runs, or writes it: shows whether a cluster serves (raft, multipaxos).
+/// Reads or writes a key in the store that `node` runs, to check that a cluster is serving.
 ///
-/// Exit status: 0; 1 when the key has no value; 2 when there is no answer.
+/// Exit status: 0 on success; 1 if the key has no value; 2 if there is no response.
 #[derive(Args, Clone, Debug)]
 pub struct KvFlags {
     /// The key
     #[arg(value_name = "KEY")]
     pub key: String,
 
-    /// Its new value; when not given, the key is read
+    /// The value to write; without it the key is read
     #[arg(value_name = "VALUE")]
     pub value: Option<String>,
 
@@ -385,34 +398,37 @@ pub struct KvFlags {
     pub reach: Reach,
 }
 
-/// Shows what each participant of a service is in doubt about, and who can end it; or settles a transaction.
+/// Lists each participant's in-doubt transactions and who can resolve them, or settles one.
 ///
-/// For nodes of your own service whose two-phase or three-phase commit is over databases or other resources
-/// (`ExternalService`). Under load some transactions are always listed: they have been prepared, and are being decided.
+/// For your own service, if it runs two-phase or three-phase commit over databases or other
+/// resources (`ExternalService`). Under load some transactions are always listed, because they are
+/// prepared and awaiting their decision.
 ///
-/// Exit status: 0; 1 when a node does not answer, or a transaction needs an operator; 2 when no node answers, or it
-/// cannot be settled.
+/// Exit status: 0 on success; 1 if a node does not respond, or a transaction needs an operator; 2
+/// if no node responds, or the transaction cannot be settled.
 #[derive(Args, Clone, Debug)]
 pub struct TransactionsFlags {
-    /// The folder of the service's `ClusterDir`
+    /// The directory of the service's `ClusterDir`
     #[arg(long, value_name = "DIR")]
     pub cluster: PathBuf,
 
-    /// The addresses of its founders, separated by commas, in the order that the service gives them. For a node that joined
-    /// later add its number, as in 4=10.0.0.4:4700
+    /// The addresses of the initial members, separated by commas, in the order that the service
+    /// lists them. Prefix a node that joined later with its ID, as in 4=10.0.0.4:4700
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub at: Vec<NodeAt>,
 
-    /// End a transaction at --node alone, as 1:1:7=commit or 1:1:7=abort: a heuristic decision, for a coordinator that is lost,
-    /// or after the databases have been compared. If the others end it differently, the databases contradict each other
+    /// Resolve a transaction at --node only, as in 1:1:7=commit or 1:1:7=abort. This is a heuristic
+    /// decision, for use when the coordinator is lost or after comparing the databases. If other
+    /// participants resolve it differently, the databases become inconsistent
     #[arg(long, value_name = "TRANSACTION=OUTCOME", requires = "node")]
     pub settle: Option<Settlement>,
 
-    /// The participant that --settle is for
+    /// The participant that --settle applies to
     #[arg(long, value_name = "N", requires = "settle")]
     pub node: Option<u16>,
 
-    /// Settle it although its coordinator does not tell the outcome: it is lost for good, and the databases have been compared
+    /// Settle even though the coordinator does not report the outcome, because it is permanently
+    /// lost and you have compared the databases
     #[arg(long, requires = "settle")]
     pub coordinator_lost: bool,
 
@@ -424,9 +440,9 @@ pub struct TransactionsFlags {
 /// An operator's decision about a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settlement {
-    /// Which.
+    /// The transaction to resolve.
     pub transaction: Transaction,
-    /// How it ends.
+    /// The outcome to impose.
     pub outcome: Outcome,
 }
 

@@ -8,7 +8,7 @@ fn message(error: QuantityError) -> String {
     error.to_string()
 }
 
-/// A number of things, such as `10000` or `10k`, within a range.
+/// A count, such as `10000` or `10k`, within a range.
 pub fn count<T>(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
@@ -35,7 +35,7 @@ pub fn list<T: PartialEq>(
         for word in words {
             let value = item(word)?;
             if values.contains(&value) {
-                return Err(format!("{word} stands there twice"));
+                return Err(format!("{word} is listed twice"));
             }
             values.push(value);
         }
@@ -50,7 +50,7 @@ pub fn fractions(
     move |text| {
         let is_whole = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_digit());
         match text.split_once(',') {
-            // `0,1` are the two ends of the usual range.
+            // `0,1` is a list: both ends of the usual range.
             Some((a, b)) if is_whole(a) && is_whole(b.trim_end_matches('%')) && text != "0,1" => {
                 Err(format!(
                     "the comma is ambiguous; write {a}.{b} for one number, or {a}.0,{b} for two"
@@ -79,7 +79,7 @@ fn within<T: TryFrom<u64>>(
     let fits = range.contains(&value).then(|| T::try_from(value).ok());
     fits.flatten().ok_or_else(|| {
         format!(
-            "{value}{unit} does not lie between {} and {}",
+            "{value}{unit} is not between {} and {}",
             range.start(),
             range.end()
         )
@@ -93,7 +93,7 @@ fn seconds(text: &str) -> Result<f64, String> {
         Err(_) => quantity::duration(text).map_err(message)?.as_secs_f64(),
     };
     if !seconds.is_finite() || !(0.0..=86_400.0).contains(&seconds) {
-        return Err("seconds lie between 0 and 86400".to_owned());
+        return Err("must be between 0 and 86400 seconds".to_owned());
     }
     Ok(seconds)
 }
@@ -106,12 +106,12 @@ pub fn seconds_or_none(text: &str) -> Result<f64, String> {
 /// Seconds, more than zero.
 pub fn some_seconds(text: &str) -> Result<f64, String> {
     match seconds(text)? {
-        0.0 => Err("a run takes more than 0 seconds".to_owned()),
+        0.0 => Err("must be more than 0 seconds".to_owned()),
         some => Ok(some),
     }
 }
 
-/// Milliseconds as a plain number, or a time with its unit; from one to an hour.
+/// Milliseconds as a plain number, or a duration with its unit; from 1 ms to one hour.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     let ms = match u64::from_str(text) {
         Ok(ms) => ms,
@@ -119,14 +119,14 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
             let time = quantity::duration(text).map_err(message)?;
             match time.subsec_nanos() % 1_000_000 {
                 0 => u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
-                _ => return Err("only whole milliseconds count".to_owned()),
+                _ => return Err("must be a whole number of milliseconds".to_owned()),
             }
         }
     };
     within(ms, &(1..=3_600_000), " ms")
 }
 
-/// A number of days, such as `90` or `90d`; from one to ten years.
+/// A number of days, such as `90` or `90d`; from one day to ten years.
 pub fn days(text: &str) -> Result<u32, String> {
     let number = text.trim().trim_end_matches("days").trim_end_matches('d');
     within(
@@ -136,7 +136,7 @@ pub fn days(text: &str) -> Result<u32, String> {
     )
 }
 
-/// A time with its unit, more than zero.
+/// A positive duration with its unit.
 pub fn span(text: &str) -> Result<Duration, String> {
     match quantity::duration(text).map_err(message)? {
         Duration::ZERO => {
@@ -155,13 +155,13 @@ pub fn rate(text: &str) -> Result<f64, String> {
     };
     match rate.is_finite() && rate > 0.0 {
         true => Ok(rate),
-        false => Err("a rate is more than 0 operations a second".to_owned()),
+        false => Err("must be more than 0 operations per second".to_owned()),
     }
 }
 
-/// A number that may be in per cent.
+/// A plain number or a percentage. `hundred` is the value that `100%` stands for.
 fn number(text: &str, hundred: f64) -> Result<f64, String> {
-    // Divided, because 95 times 0.01 is not 0.95.
+    // Divide instead of multiplying: in floating point, 95 times 0.01 is not 0.95.
     let (digits, parts) = match text.trim().strip_suffix('%') {
         Some(digits) => (digits.trim_end(), 100.0 / hundred),
         None => (text.trim(), 1.0),
@@ -175,22 +175,22 @@ fn number(text: &str, hundred: f64) -> Result<f64, String> {
     }
 }
 
-/// A share of the whole, such as `0.95` or `95%`.
+/// A fraction, such as `0.95` or `95%`.
 pub fn share(text: &str) -> Result<f64, String> {
     match number(text, 1.0)? {
         share if (0.0..=1.0).contains(&share) => Ok(share),
-        _ if text.contains('%') => Err("a share lies between 0% and 100%".to_owned()),
+        _ if text.contains('%') => Err("must be between 0% and 100%".to_owned()),
         _ => Err(format!(
-            "a share lies between 0 and 1, or is written `{text}%`"
+            "must be between 0 and 1; for a percentage write `{text}%`"
         )),
     }
 }
 
-/// A number in per cent, perhaps above 100; the sign may be omitted.
+/// A percentage, possibly above 100; the `%` sign is optional.
 pub fn percent(text: &str) -> Result<f64, String> {
     match number(text, 100.0)? {
         percent if percent.is_finite() && percent >= 0.0 => Ok(percent),
-        _ => Err("a percentage is 0 or more".to_owned()),
+        _ => Err("must be a percentage of 0 or more".to_owned()),
     }
 }
 
@@ -198,7 +198,7 @@ pub fn percent(text: &str) -> Result<f64, String> {
 pub fn zipf(text: &str) -> Result<f64, String> {
     match f64::from_str(text) {
         Ok(theta) if (0.0..=10.0).contains(&theta) => Ok(theta),
-        Ok(_) => Err("theta lies between 0 (uniform) and 10".to_owned()),
+        Ok(_) => Err("theta must be between 0 (uniform) and 10".to_owned()),
         Err(_) => Err("not a number".to_owned()),
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{
     config::{Config, Joins},
-    data_folder::{advice, lost_disk, other_disk},
+    data_directory::{advice, lost_disk, other_disk},
     format::keeps_data,
     references::{not_a_member, unlisted_leaders, unresolved_hosts},
     serve::link,
@@ -29,10 +29,10 @@ use std::{
     path::Path,
 };
 
-/// The command.
+/// Runs `node --check`.
 ///
 /// # Errors
-/// A refusal when the file is no configuration.
+/// A refusal if the file cannot be parsed.
 pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     let (mut config, mut problems) = Config::parse(file)?;
     super::name_algorithm::<R>(&mut config);
@@ -42,12 +42,12 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     let log = identity(file, &config, can_rejoin, &mut problems);
     if let Some(log) = &log {
         let found = stored::<R>(&config, log).map(|problem| advice(problem, can_rejoin));
-        // Both may find that the file is older than the disk.
+        // Both checks can report that the file is older than the disk.
         let found = found.filter(|problem| !problems.contains(problem));
         problems.extend(found);
     }
     problems.extend(link(&config).err().map(|error| error.to_string()));
-    problems.extend(taken_addresses(&config));
+    problems.extend(unavailable_addresses(&config));
     let mut warnings = unresolved_hosts(&config);
     preferred_leaders::<R>(&config, log.as_ref(), &mut problems, &mut warnings);
     for warning in &warnings {
@@ -63,22 +63,24 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     Ok(DONE)
 }
 
-/// What a start can refuse before it opens the log, which counts it.
+/// The checks that a start makes before it opens the log, because opening the log increments the
+/// boot number.
 ///
 /// # Errors
-/// What is wrong.
+/// All problems found, in one line.
 pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), String> {
     let problems = certificate(config, identity).into_iter();
     let problems = problems.chain(link(config).err().map(|error| error.to_string()));
-    let problems: Vec<_> = problems.chain(taken_addresses(config)).collect();
+    let problems: Vec<_> = problems.chain(unavailable_addresses(config)).collect();
     match problems.is_empty() {
         true => Ok(()),
         false => Err(problems.join("; ")),
     }
 }
 
-/// The problems of addresses at which this node cannot listen. While it runs it has them itself.
-fn taken_addresses(config: &Config) -> Vec<String> {
+/// Reports the addresses that cannot be bound, unless this node is running and has bound them
+/// itself.
+fn unavailable_addresses(config: &Config) -> Vec<String> {
     let nodes = UdpSocket::bind(config.listen).map(drop);
     let monitor = config
         .monitor
@@ -87,7 +89,7 @@ fn taken_addresses(config: &Config) -> Vec<String> {
     let taken = tried.filter_map(|(address, tried)| Some((address, tried.err()?)));
     let taken = taken.map(|(address, error)| {
         format!(
-            "cannot listen at {address}: {error}; stop the process that does, or configure another address"
+            "cannot listen at {address}: {error}; stop the process that uses it, or configure another address"
         )
     });
     let taken: Vec<_> = taken.collect();
@@ -97,7 +99,7 @@ fn taken_addresses(config: &Config) -> Vec<String> {
     }
 }
 
-/// The problem of a certificate that is another node's, or that the node's own lists revoke.
+/// Reports a certificate that belongs to another node, or that the node's own CRLs revoke.
 fn certificate(config: &Config, identity: &Identity) -> Option<String> {
     let (file, role) = (config.identity.certificate.display(), identity.name().role);
     if role != Role::Node(NodeId(config.node)) {
@@ -165,21 +167,21 @@ fn preferred_leaders<R: Registry>(
     }
 }
 
-/// Whether the node runs already: then it is the one that listens there.
+/// Whether the node is already running, judging by the locks on its data directory.
 fn runs(config: &Config) -> bool {
     let lock = config.data.join("lock");
     let is_locked = lock.exists() && matches!(RealFileSystem.lock(&lock), Ok(None));
     is_locked || matches!(RealFileSystem.lock_dir(&config.data), Ok(None))
 }
 
-/// Whether the protocol accepts these members with these options.
-struct Tries<'a> {
+/// Checks that the protocol accepts these members and options.
+struct CheckProtocol<'a> {
     config: &'a Config,
     founders: Option<Members>,
     problems: &'a mut Vec<String>,
 }
 
-impl PlacedVisitor for Tries<'_> {
+impl PlacedVisitor for CheckProtocol<'_> {
     fn visit<A: Runnable>(&mut self, mut options: A::Options) {
         let node = NodeId(self.config.node);
         if self.config.supervisor.is_some() {
@@ -210,7 +212,7 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
         Joins::Again(_) => super::can_rejoin::<R>(config),
     };
     if !may_join {
-        problems.push(format!("joins: {name} takes in no nodes"));
+        problems.push(format!("joins: {name} does not support adding nodes"));
     }
     problems.extend(config.cannot_join());
     let founders = founders(config);
@@ -218,7 +220,7 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     if let Err(error @ QuorumError::TooMany(_)) = &founders {
         problems.push(error.to_string());
     }
-    let mut tries = Tries {
+    let mut tries = CheckProtocol {
         config,
         founders: founders.ok(),
         problems: &mut *problems,
@@ -228,21 +230,21 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     }
 }
 
-/// The founders as a start of the node would pass them.
+/// The initial members, as a start of the node would pass them.
 fn founders(config: &Config) -> Result<Members, QuorumError> {
     let named = config.peers.iter().map(|peer| NodeId(peer.node));
     let joined = config.joins != Joins::Founds;
     Members::new(named.filter(|node| !joined || node.0 != config.node))
 }
 
-/// Whether replicas could start on what the folder has of them.
-struct Compares<'a> {
+/// Checks that the replicas can start from their stored state.
+struct CheckStored<'a> {
     config: &'a Config,
     log: &'a Inspection,
     found: Result<(), StartError>,
 }
 
-impl PlacedVisitor for Compares<'_> {
+impl PlacedVisitor for CheckStored<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         // Other errors in the list have been reported with the file itself.
         if let Ok(founders) = founders(self.config) {
@@ -252,10 +254,10 @@ impl PlacedVisitor for Compares<'_> {
     }
 }
 
-/// What contradicts the configuration in a log that is sound.
+/// Reports a mismatch between the configuration and an intact log.
 fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
     if config.groups > super::GROUPS_MAX {
-        // It has been reported, and they would all be looked for.
+        // Already reported. Checking that many groups would take too long.
         return None;
     }
     let groups = match node::stored_groups(log) {
@@ -265,19 +267,20 @@ fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
     if let Err(error) = check_number(config, groups) {
         return Some(one_line(&error));
     }
-    let mut compares = Compares {
+    let mut compares = CheckStored {
         config,
         log,
         found: Ok(()),
     };
     super::visit::<R>(config, &mut compares);
     let found = compares.found.err();
-    // A node that runs may have replaced its snapshot since the log was read.
+    // A running node may have replaced its snapshot since the log was read.
     let found = found.filter(|error| !matches!(error, StartError::Snapshots(_)) || !runs(config));
     found.map(|error| explain(config, error))
 }
 
-/// Returns the node's log, if it belongs to this node and is sound.
+/// Checks the identity files and the data directory. Returns the log if it is intact and belongs to
+/// this node.
 fn identity(
     file: &Path,
     config: &Config,
@@ -312,21 +315,23 @@ fn identity(
     log
 }
 
-/// The problem of a data folder in which a start cannot write. Where the node was run as root, some of it is root's.
+/// Reports a data directory that the node cannot write to, for example because an earlier run as
+/// root left files owned by root.
 fn unwritable(dir: &Path) -> Option<String> {
-    let advice = "it has to belong to the user who runs the node, on a disk that can be written and gives locks";
+    let advice = "it must belong to the user that runs the node, on a writable file system that supports \
+         locks";
     let lock = dir.join("lock");
     if lock.exists()
         && let Err(error) = RealFileSystem.lock(&lock)
     {
         return Some(format!("cannot lock {}: {error}; {advice}", lock.display()));
     }
-    let mut folders = [dir.to_owned(), dir.join("snapshots"), dir.join("groups")].into_iter();
-    folders.find_map(|folder| {
+    let mut directories = [dir.to_owned(), dir.join("snapshots"), dir.join("groups")].into_iter();
+    directories.find_map(|directory| {
         let access = Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK;
-        let error = rustix::fs::access(&folder, access).err()?;
-        let folder = folder.display();
-        (error != Errno::NOENT).then(|| format!("cannot write in {folder}: {error}; {advice}"))
+        let error = rustix::fs::access(&directory, access).err()?;
+        let directory = directory.display();
+        (error != Errno::NOENT).then(|| format!("cannot write to {directory}: {error}; {advice}"))
     })
 }
 
@@ -348,7 +353,8 @@ fn data(
             let (node, cluster) = (found.node, found.cluster);
             let dir = dir.display();
             Some(format!(
-                "{dir} belongs to node {node} of cluster {cluster}: put the right folder back, or name another"
+                "{dir} belongs to node {node} of cluster {cluster}: put the right directory back, \
+                 or configure another"
             ))
         }
         Ok((_, disk)) => {

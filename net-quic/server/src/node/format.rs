@@ -1,12 +1,12 @@
 //! `node --format`: formats a node's disk, only once.
 //!
-//! The disk's number is written into the node's configuration, which outlives the disk. So when the folder is
-//! lost, the same command refuses to format it again. Otherwise the node would vote as if it had never
-//! promised anything.
+//! The disk ID is written to the node's configuration file, which outlives the disk. If the data
+//! directory is lost, the same command therefore does not format it again: the node would vote
+//! without remembering its promises.
 
 use super::{
     config::{self, Config, Disk},
-    data_folder::{advice, lost_disk},
+    data_directory::{advice, lost_disk},
 };
 use crate::{
     exit_status::{DONE, one_line, refusal, refused},
@@ -20,10 +20,11 @@ use consensus_core::{
 use net_quic::node;
 use std::path::Path;
 
-/// The command. `can_rejoin`: the group can readmit a node whose disk is lost.
+/// Runs `node --format`. `can_rejoin` is whether the group can readmit a node that has lost its
+/// disk.
 ///
 /// # Errors
-/// A refusal when the folder belongs to another node, or this node's folder is lost.
+/// A refusal if the directory belongs to another node, or this node's directory is lost.
 pub(super) fn run(
     file: &Path,
     config: &Config,
@@ -41,15 +42,13 @@ pub(super) fn run(
     };
     let disk = match wal::whose(&config.data) {
         Ok((found, disk)) if found == who => {
-            crate::output::eshowln!(
-                "{data} has been formatted for node {node} already, as disk {disk}"
-            );
+            crate::output::eshowln!("{data} is already formatted for node {node}, as disk {disk}");
             disk
         }
         Ok((found, _)) => {
             return Err(refusal(format!(
-                "{data} belongs to node {} of cluster {}, not to node {node} of cluster {cluster}: name another \
-                 data folder, or the certificate that belongs to this one",
+                "{data} belongs to node {} of cluster {}, not to node {node} of cluster {cluster}: \
+                 configure another data directory, or the certificate that matches this one",
                 found.node, found.cluster
             )));
         }
@@ -67,8 +66,8 @@ pub(super) fn run(
         && let Err(error) = config::set(file, &[("disk", format!("\"{disk}\""))])
     {
         crate::output::eshowln!(
-            "warning: {} cannot be written ({error}): add the line `disk = \"{disk}\"` at its top yourself, so that \
-             a lost disk is never taken for a new one",
+            "warning: {} cannot be written ({error}): add the line `disk = \"{disk}\"` at the top \
+             yourself, so that a lost disk is never mistaken for a new one",
             file.display()
         );
     }
@@ -80,11 +79,11 @@ pub(super) fn keeps_data(config: &Config) -> bool {
     config.durability == Durability::Fsync && !program::is_baseline(&config.algorithm)
 }
 
-/// Formats the data folder of a node, and returns the number of the disk; zero without doing anything for a
+/// Formats a node's data directory, and returns the disk ID. Does nothing and returns zero for a
 /// node that keeps no data.
 ///
 /// # Errors
-/// A refusal when the folder is not empty.
+/// A refusal when the directory is not empty.
 pub fn format(config: &Config, cluster: ClusterId) -> anyhow::Result<DiskId> {
     if !keeps_data(config) {
         return Ok(DiskId::default());

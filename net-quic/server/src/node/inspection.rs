@@ -1,4 +1,4 @@
-//! Inspection of a node, as an operator receives it.
+//! A node's status report, as operator commands parse it.
 
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ pub struct Inspection {
     pub leader: Option<u16>,
     /// The nodes to which it has a connection.
     pub connected: Option<Vec<u16>>,
-    /// Counters of the driver since the start; of a host those of all groups together.
+    /// Driver counters since the start; for a host, summed over all groups.
     counts: BTreeMap<String, u64>,
     /// Counters of the transport since the start.
     transport: BTreeMap<String, u64>,
@@ -25,11 +25,11 @@ pub struct Inspection {
 /// One group of a host.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Debug)]
 pub struct GroupInspection {
-    /// Its number.
+    /// The group ID.
     pub group: u32,
     /// Its leader, as far as the node knows.
     pub leader: Option<u16>,
-    /// The last log entry that the state includes; none while no replica runs.
+    /// The last applied log index; `None` while no replica is running.
     pub applied: Option<u64>,
 }
 

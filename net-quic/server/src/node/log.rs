@@ -8,7 +8,7 @@ use tracing_subscriber::{
 };
 
 const VARIABLE: &str = "RUST_LOG";
-/// Crates that log, and the target of traces. Any other word without a level may be a slip.
+/// Crates that log, and the target of request traces. Any other word without a level may be a typo.
 const MODULES: [&str; 12] = [
     "bench",
     "consensus_core",
@@ -24,29 +24,31 @@ const MODULES: [&str; 12] = [
     "xtask",
 ];
 
-/// Begins to log. A slip in `RUST_LOG` keeps no node from starting, and hides no error.
+/// Initializes logging. A mistake in `RUST_LOG` neither stops the node from starting nor hides
+/// errors.
 pub(super) fn start() {
     let text = env::var_os(VARIABLE).unwrap_or_default();
-    let (filter, slips) = filter(&text.to_string_lossy());
+    let (filter, mistakes) = filter(&text.to_string_lossy());
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(Terminal::of_errors().has_colours)
         .with_writer(std::io::stderr)
-        // A line that cannot be written, because the terminal or the reader of a pipe is gone, is lost. Reporting that
-        // on standard error would panic, and end the node.
+        // Drop lines that cannot be written because the terminal or pipe is gone. Reporting that on
+        // standard error would panic and stop the node.
         .log_internal_errors(false)
         .init();
-    for slip in slips {
-        tracing::warn!("{VARIABLE}: {slip}");
+    for mistake in mistakes {
+        tracing::warn!("{VARIABLE}: {mistake}");
     }
 }
 
-/// The filter, and what looks like a slip in `text`. Alone that would switch off everything else, errors included.
+/// Builds the filter, and lists likely mistakes in `text`. Taken literally, a mistyped directive
+/// would disable all other output, including errors.
 fn filter(text: &str) -> (EnvFilter, Vec<String>) {
     let parts = text.split(',').map(str::trim);
     let parts = parts.filter(|part| !part.is_empty());
     let (mut parts, wrong): (Vec<_>, Vec<_>) = parts.partition(|part| is_understood(part));
-    let mut slips: Vec<_> = wrong
+    let mut mistakes: Vec<_> = wrong
         .iter()
         .map(|part| {
             format!(
@@ -57,17 +59,20 @@ fn filter(text: &str) -> (EnvFilter, Vec<String>) {
         .collect();
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         let doubtful = parts.iter().filter(|part| is_doubtful(part));
-        slips.extend(doubtful.map(|part| {
-            format!("`{part}` is no level, so it is taken for a module; warnings of all others are shown too")
+        mistakes.extend(doubtful.map(|part| {
+            format!(
+                "`{part}` is not a log level, so it is treated as a module; warnings from other \
+                 modules are shown too"
+            )
         }));
-        if parts.is_empty() || !slips.is_empty() {
+        if parts.is_empty() || !mistakes.is_empty() {
             parts.push("warn");
         }
     }
     let directives: Vec<_> = parts.into_iter().flat_map(with_current_name).collect();
     (
         EnvFilter::builder().parse_lossy(directives.join(",")),
-        slips,
+        mistakes,
     )
 }
 
@@ -103,10 +108,10 @@ mod tests {
             ("quinn::connection", "quinn::connection=trace"),
             ("own_algorithm=debug", "own_algorithm=debug"),
         ] {
-            let (filter, slips) = filter(text);
-            assert_eq!((filter.to_string().as_str(), slips.len()), (means, 0));
+            let (filter, mistakes) = filter(text);
+            assert_eq!((filter.to_string().as_str(), mistakes.len()), (means, 0));
         }
-        for (text, module, slips) in [
+        for (text, module, mistakes) in [
             (
                 "warn, consensus_request=trace",
                 "consensus_request=trace",
@@ -125,12 +130,12 @@ mod tests {
                 parts.contains(&"warn") && parts.contains(&module),
                 "{filter}"
             );
-            assert_eq!(found.len(), slips, "{found:?}");
+            assert_eq!(found.len(), mistakes, "{found:?}");
         }
         for text in ["raft=verbose", "raft = debug", "info warn", "info;warn"] {
-            let (filter, slips) = filter(text);
+            let (filter, mistakes) = filter(text);
             assert_eq!(filter.to_string(), "warn", "{text}");
-            assert!(slips[0].contains(text), "{slips:?}");
+            assert!(mistakes[0].contains(text), "{mistakes:?}");
         }
     }
 }

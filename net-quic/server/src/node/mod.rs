@@ -3,7 +3,7 @@
 mod check;
 mod cluster_settings;
 pub mod config;
-mod data_folder;
+mod data_directory;
 mod format;
 mod identity_reload;
 mod inspection;
@@ -17,7 +17,7 @@ mod serve;
 mod stored;
 
 pub(crate) use cluster_settings::check_routing;
-pub(crate) use data_folder::advice;
+pub(crate) use data_directory::advice;
 pub use format::format;
 pub use inspection::{GroupInspection, Inspection};
 pub use renewal::renew;
@@ -40,22 +40,22 @@ use net_quic::Identity;
 use serve::Reloads;
 use std::{any::Any, marker::PhantomData, path::Path, time::Duration};
 
-/// Further groups would have no keys.
+/// Keys cannot be spread over more groups than this.
 const GROUPS_MAX: u32 = u16::MAX as u32;
 
 /// The algorithm whose participants can be shards.
 pub const SHARDED: &str = "twophase";
 
-/// The command.
+/// Runs `node`.
 pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
-    // First of all: SIGHUP must not end a node that is still starting or waiting to rejoin.
+    // Install this first: SIGHUP must not kill a node that is still starting or waiting to rejoin.
     let requests = ReloadRequests::install()?;
     if flags.check {
         return check::run::<R>(&flags.config);
     }
     let mut config = Config::read(&flags.config)?;
     name_algorithm::<R>(&mut config);
-    if let Some(supervisor) = config.supervisor.filter(|parent| !parent.is_far()) {
+    if let Some(supervisor) = config.supervisor.filter(|parent| !parent.is_remote()) {
         crate::supervised::die_with(supervisor.process)?;
         crate::supervised::take_name();
     }
@@ -82,9 +82,9 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     let wrong = |problem: String| refusal(format!("{}: {problem}", flags.config.display()));
     if flags.rejoin.is_some() && !can_rejoin::<R>(&config) {
         return Err(wrong(format!(
-            "--rejoin cannot replace the disk of node {}: put its old data folder back, or {}",
+            "--rejoin cannot replace the disk of node {}: put its old data directory back, or {}",
             config.node,
-            data_folder::newest_copy(&config.algorithm)
+            data_directory::newest_copy(&config.algorithm)
         )));
     }
     if is_baseline {
@@ -95,11 +95,11 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     if !problems.is_empty() {
         return Err(wrong(problems.join("; ")));
     }
-    if !visit::<R>(&config, &mut Nothing) {
+    if !visit::<R>(&config, &mut NoopVisitor) {
         return Err(wrong(no_coordinator(&config)));
     }
     check::before_start(&config, &identity).map_err(wrong)?;
-    // Moves the data folder, so it comes after everything that refuses the configuration.
+    // Rejoining renames the data directory, so it comes after all checks of the configuration.
     if let Some(operator) = &flags.rejoin {
         check_cluster_settings::<R>(&flags.config, &config, operator)?;
         rejoin::readmit(&flags.config, &mut config, operator)?;
@@ -144,15 +144,16 @@ fn holds_groups<R: Registry>(name: &str) -> bool {
     is_log.0
 }
 
-/// Whether the cluster can readmit a node: replicated logs can, and shards, which are such logs.
+/// Whether the cluster can readmit a node: true for replicated logs, which include shards.
 fn can_rejoin<R: Registry>(config: &Config) -> bool {
     holds_groups::<R>(&config.algorithm) || config.shards.is_some()
 }
 
-/// Warns of two nodes at one address where one of them may have been removed from the group.
+/// Checks for two nodes with the same address. Only warns if one of them may have been removed from
+/// the group.
 ///
 /// # Errors
-/// A refusal where the members are fixed.
+/// A refusal if the membership is fixed.
 fn accept_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result<()> {
     let can_change = holds_groups::<R>(&config.algorithm);
     match config.shared_address(can_change) {
@@ -163,7 +164,7 @@ fn accept_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result
     Ok(())
 }
 
-/// Settings that the algorithm does not have.
+/// Reports settings that do not apply to the algorithm.
 fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
     let (name, mut problems) = (&config.algorithm, Vec::new());
     if config.shards.is_some() && name != SHARDED {
@@ -171,7 +172,7 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
     }
     if config.election_timeout.is_some() && !config.has_election_timeout() {
         problems.push(format!(
-            "election_timeout is for raft and multipaxos; {name} elects nobody by it"
+            "election_timeout is for raft and multipaxos; {name} does not use it"
         ));
     }
     if config.groups > 1 && !holds_groups::<R>(name) {
@@ -183,7 +184,7 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
     problems
 }
 
-/// Why [`visit`] has found nothing.
+/// The message for when [`visit`] returns false.
 fn no_coordinator(config: &Config) -> String {
     let coordinator = Coordinator::from(config.coordinator);
     let word = coordinator.word();
@@ -196,10 +197,10 @@ fn no_coordinator(config: &Config) -> String {
     format!("{name} has no coordinator that could be {word} here")
 }
 
-/// Learns only whether there is something to visit.
-struct Nothing;
+/// A visitor that does nothing, to test whether [`visit`] succeeds.
+struct NoopVisitor;
 
-impl PlacedVisitor for Nothing {
+impl PlacedVisitor for NoopVisitor {
     fn visit<A: Runnable>(&mut self, _: A::Options) {}
 }
 
@@ -212,7 +213,7 @@ fn visit<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool
     choices.snapshot_bytes = config.durability().snapshot_bytes(snapshot_bytes);
     choices.election_timeout = config.election_timeout.map(Duration::from);
     choices.shards = config.shards;
-    // A node that came later may list none yet.
+    // A joining node may list no peers yet.
     let participants = config.nodes().max(1).saturating_sub(coordinator.nodes());
     let name = &config.algorithm;
     participants > 0 && placed_with::<R>(name, coordinator, participants, choices, visitor)
@@ -232,7 +233,7 @@ fn options<R: Registry, A: Runnable>(config: &Config) -> Option<A::Options> {
     options.ok().map(|options| *options)
 }
 
-/// Replaces another usual name of the algorithm in the file, such as `2PC`, by its own.
+/// Replaces an alias of the algorithm, such as `2PC`, with its canonical name.
 fn name_algorithm<R: Registry>(config: &mut Config) {
     if let Some(name) = names::known(&config.algorithm, &R::names()) {
         config.algorithm = name.to_owned();

@@ -67,12 +67,12 @@ fn unresolved_by(config: &Config, resolve: fn(&str) -> io::Result<()>) -> Vec<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::renewal::tests::Folder;
+    use crate::node::renewal::tests::TestDir;
     use net_quic::processes::free_addresses;
 
     #[test]
     fn a_host_name_without_an_address_is_reported() {
-        let (_folder, _, mut config) = Folder::new("unresolved", &free_addresses(3));
+        let (_directory, _, mut config) = TestDir::new("unresolved", &free_addresses(3));
         config.peers[1].address = "good.invalid:4700".to_owned();
         config.peers[2].address = "typo.invalid:4700".to_owned();
         let warnings = unresolved_by(&config, |host| match host {

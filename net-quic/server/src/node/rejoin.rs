@@ -1,15 +1,16 @@
-//! `node --rejoin`: a node whose disk is lost or damaged comes back with an empty one.
+//! `node --rejoin`: brings a node whose disk is lost or damaged back with an empty disk.
 //!
-//! The order is essential: the group first removes the node, then adds it again as a learner with its new
-//! disk, and only then does the node start. The node has forgotten its promises. If it started earlier, a
-//! former leader could count its answers.
+//! The order is essential: the group removes the node, then adds it as a learner with its new disk
+//! ID, and only then does the node start. The node has lost its promises, so if it started earlier,
+//! a stale leader could count its responses toward a quorum.
 //!
-//! The old folder stays where it is until other nodes show a leader, without which no group readmits a node.
+//! The old data directory is not touched until other nodes report a leader, because readmission
+//! needs one.
 
 use super::{
     config::{self, Config, Disk, Joins, Peer},
-    data_folder::moved_aside,
-    renewal::{behind_links, lock, move_aside, renew_at},
+    data_directory::moved_aside,
+    renewal::{lock, move_aside, renew_at, resolve_symlinks},
 };
 use crate::{
     exit_status::{one_line, refusal, refused},
@@ -30,24 +31,26 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Time limit for finding the leaders of the node's groups: they may be electing one.
-const LED_WITHIN: Duration = Duration::from_secs(30);
-/// Time limit for the status of a node.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
-/// Time limit for removing the node from the group and adding it again.
-const READMITTED_WITHIN: Duration = Duration::from_secs(30);
-/// Time limit for one attempt to make it a voter. Attempts are repeated until one succeeds.
-const PROMOTED_WITHIN: Duration = Duration::from_secs(10);
-/// Before the next attempt: some fail at once.
+/// Timeout for finding the leaders of the node's groups, allowing for an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a status request.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for removing the node from a group and adding it again.
+const READMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for one promotion attempt. Attempts are repeated until one succeeds.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between attempts, some of which fail immediately.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Has the group readmit this node with a new disk, and writes the disk into its configuration.
+/// Has the groups readmit this node with a new disk, and writes the disk ID to its configuration.
 ///
 /// # Errors
-/// A refusal when the group does not. If the old folder has been renamed by then, the refusal names it.
+/// A refusal if readmission fails. If the old directory has been renamed by then, the message gives
+/// its new name.
 pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyhow::Result<()> {
     let wrong = |why: String| refusal(format!("{}: {why}", file.display()));
-    // Checked before anything is changed: a group without an address of this node would remove it for good.
+    // Check the address before changing anything: without one, the group would remove the node and
+    // be unable to add it back.
     let listed = config.is_listed().then(|| config.announced());
     let listed = listed.transpose().map_err(wrong)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -56,7 +59,8 @@ pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyh
         .context("starting the runtime")?;
     let client = runtime.block_on(async { client(config, operator) });
     let client = client.map_err(refused)?;
-    // Later the old folder has gone, and the group counts on the new disk.
+    // Check now that the file can be edited. Later the old directory is gone, and the group expects
+    // the new disk.
     let other = Peer {
         node: 0,
         address: String::new(),
@@ -69,13 +73,13 @@ pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyh
     config::rewrite(file, &["joins", "disk"], others)
         .with_context(|| format!("cannot write {}", file.display()))
         .map_err(refused)?;
-    let data = behind_links(&config.data).map_err(refused)?;
+    let data = resolve_symlinks(&config.data).map_err(refused)?;
     if data.exists() {
-        // A node that runs is named at once.
+        // Fail early if the node is still running.
         drop(lock(&data).map_err(refused)?);
     }
     let groups: Vec<_> = config.group_ids().collect();
-    let led = find_leaders(&client, NodeId(config.node), &groups, LED_WITHIN);
+    let led = find_leaders(&client, NodeId(config.node), &groups, LEADER_TIMEOUT);
     runtime.block_on(led).map_err(refused)?;
     let address = match listed {
         Some(address) => address,
@@ -84,7 +88,7 @@ pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyh
             address_of_added(config, remembered(file, known)).map_err(wrong)?
         }
     };
-    // A node that founded its group alone lists no other, and cannot join with itself.
+    // The only initial member of a group lists no peers, and needs some to join.
     let mut unlisted = match config.lists_others() {
         true => Vec::new(),
         false => {
@@ -95,13 +99,13 @@ pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyh
     config.peers.extend_from_slice(&unlisted);
     let replaced = replace(file, config, &data, &mut unlisted).and_then(|disk| {
         let member = net_quic::member_at(NodeId(config.node), disk, &address);
-        let index = take_in(&runtime, &client, &groups, Change::Readmit(member))?;
+        let index = readmit_in_groups(&runtime, &client, &groups, Change::Readmit(member))?;
         Ok((disk, index))
     });
     let (disk, index) = replaced.map_err(|error| refusal(unfinished(&error, &data)))?;
-    // Not before: the group names this address from now on, whatever it was told meanwhile.
+    // Warn only now: readmission has set this address, overriding any concurrent move.
     warn_of_move(config, &address);
-    let _ = fs::remove_file(note(file));
+    let _ = fs::remove_file(address_file(file));
     config.disk = Some(Disk(disk));
     config.joins = config.readmitted(index);
     let values = [
@@ -112,13 +116,14 @@ pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyh
     written.map_err(|error| refusal(unwritten(config.node, &error, &values, &unlisted)))
 }
 
-/// The entries for members that the file does not list.
+/// `[[peer]]` entries for members that the file does not list.
 ///
 /// # Errors
 /// An error message when there are none.
 fn peers(members: Vec<(NodeId, HostAddress)>) -> Result<Vec<Peer>, String> {
     if members.is_empty() {
-        let why = "the file lists no other node, and the group names no address of one: add a [[peer]] for a node that votes";
+        let why = "the file lists no other node, and the group reports no address for one: add a \
+             [[peer]] for a voter";
         return Err(why.to_owned());
     }
     let members = members.into_iter();
@@ -130,32 +135,35 @@ fn peers(members: Vec<(NodeId, HostAddress)>) -> Result<Vec<Peer>, String> {
     Ok(peers.collect())
 }
 
-/// Has the address of a node while its group has removed it, and not added it again yet.
-fn note(file: &Path) -> PathBuf {
+/// The file that saves a node's address between its removal from the group and its addition.
+fn address_file(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".address");
     name.into()
 }
 
-/// The address that the groups know, or knew before an earlier command was cut off.
+/// Saves and returns the address that the groups report. If they report none, returns the one that
+/// an interrupted command saved.
 fn remembered(file: &Path, known: Option<HostAddress>) -> Option<HostAddress> {
     let Some(known) = known else {
-        return fs::read_to_string(note(file)).ok()?.parse().ok();
+        return fs::read_to_string(address_file(file)).ok()?.parse().ok();
     };
-    // Where it cannot be written, only a command that is cut off forgets the address.
-    let _ = fs::write(note(file), known.to_string());
+    // Best effort: the file is needed only if this command is interrupted.
+    let _ = fs::write(address_file(file), known.to_string());
     Some(known)
 }
 
-/// Where others reach a node that came later. Its groups know: it moves by a command to them, and may listen elsewhere.
+/// The address of a node that joined later. The groups' record takes precedence, because
+/// `members --move` changes only that, and the listen address may differ.
 ///
 /// # Errors
-/// An error message when they do not, and none can be reached where it listens.
+/// A message if the groups have no address, and the listen address is not one that nodes can
+/// connect to.
 fn address_of_added(config: &Config, known: Option<HostAddress>) -> Result<HostAddress, String> {
     known.map_or_else(|| config.announced(), Ok)
 }
 
-/// Names the command for a node that has moved, when its group may still know the old address.
+/// Suggests `members --move` if the group's address for this node differs from its listen address.
 fn warn_of_move(config: &Config, known: &HostAddress) {
     let node = config.node;
     if let Ok(listens) = config.announced()
@@ -163,14 +171,14 @@ fn warn_of_move(config: &Config, known: &HostAddress) {
         && *known != listens
     {
         tracing::warn!(
-            "node {node} listens at {listens}, and its group goes on naming {known} to others: if that is its old address, \
+            "node {node} listens at {listens}, but its group still advertises {known}: if that is its old address, \
              run `{} members --config FILE --move {node}={listens}`",
             crate::program::name()
         );
     }
 }
 
-/// Puts an empty disk in the place of the data folder.
+/// Replaces the data directory with a newly formatted one.
 fn replace(
     file: &Path,
     config: &mut Config,
@@ -178,8 +186,9 @@ fn replace(
     unlisted: &mut Vec<Peer>,
 ) -> anyhow::Result<DiskId> {
     if config.groups > 1 {
-        // The groups readmit the node one after another. Were this cut off after the first, a start as a founder would
-        // let the empty disk vote in the others. So the file says `new` before there is such a disk.
+        // The groups readmit the node one by one. If that were interrupted, starting as an initial
+        // member would let the empty disk vote in the remaining groups. So write `joins = "new"`
+        // before the empty disk exists.
         move_aside(data)?;
         config.joins = Joins::New;
         write(file, &[("joins", joins(config.joins))], unlisted)?;
@@ -191,18 +200,18 @@ fn replace(
     Ok(disk)
 }
 
-fn take_in(
+fn readmit_in_groups(
     runtime: &Runtime,
     client: &Client,
     groups: &[GroupId],
     change: Change,
 ) -> anyhow::Result<Index> {
     runtime
-        .block_on(in_each(client, groups, &change, READMITTED_WITHIN))
-        .context("the group does not take this node in again")
+        .block_on(in_each(client, groups, &change, READMIT_TIMEOUT))
+        .context("the group did not readmit this node")
 }
 
-/// Waits until another node shows a leader of every group, and its members.
+/// Waits until, for every group, another node reports a leader and the membership.
 async fn find_leaders(
     client: &Client,
     node: NodeId,
@@ -215,11 +224,11 @@ async fn find_leaders(
         _ => format!("group {}", group.0),
     };
     for group in groups {
-        while !is_led(&client.group(*group), node).await {
+        while !has_leader(&client.group(*group), node).await {
             anyhow::ensure!(
                 Instant::now() < until,
-                "no other node shows a leader of {}, so none can take node {node} in again: start the others first. The \
-                 data folder is where it was",
+                "no other node shows a leader of {}, so node {node} cannot be readmitted: start \
+                 the other nodes first. The data directory is unchanged",
                 name(group)
             );
             sleep(PAUSE).await;
@@ -228,13 +237,13 @@ async fn find_leaders(
     Ok(())
 }
 
-/// Asks all nodes but this one at once: some may be down.
-async fn is_led(group: &Client, node: NodeId) -> bool {
+/// Queries all other nodes concurrently, because some may be down.
+async fn has_leader(group: &Client, node: NodeId) -> bool {
     let mut asked = JoinSet::new();
     for other in group.nodes().filter(|other| *other != node) {
         let group = group.clone();
         asked.spawn(async move {
-            let text = group.inspect(other, ANSWERED_WITHIN).await.ok()?;
+            let text = group.inspect(other, STATUS_TIMEOUT).await.ok()?;
             let status: serde_json::Value = serde_json::from_str(&text).ok()?;
             let leader = status["leader"].as_u64()?;
             Some(leader != u64::from(node.0) && !status["members"].is_null())
@@ -248,19 +257,19 @@ async fn is_led(group: &Client, node: NodeId) -> bool {
     false
 }
 
-/// Instructions for an operator whose group has not readmitted the node, while its folder may have been renamed.
+/// The error for a failed readmission. Gives the data directory's new name if it has been renamed.
 fn unfinished(error: &anyhow::Error, data: &Path) -> String {
     let error = one_line(error);
     match moved_aside(data).last() {
-        Some(folder) => format!(
-            "{error}. Repeat the command to go on; the node's earlier data is in {}",
-            folder.display()
+        Some(directory) => format!(
+            "{error}. Repeat the command to resume; the node's old data is in {}",
+            directory.display()
         ),
         None => error,
     }
 }
 
-/// Instructions for an operator whose group has readmitted the node, while its file does not say so.
+/// Instructions for when the group has readmitted the node but its file could not be updated.
 fn unwritten(
     node: u16,
     error: &anyhow::Error,
@@ -277,14 +286,14 @@ fn unwritten(
         )
     });
     format!(
-        "{error:#}. The group has readmitted node {node}: write {} at the top of the file, in place of older such lines, \
+        "{error:#}. The group has readmitted node {node}: write {} at the top of the file, replacing any existing values, \
          {}start the node without `--rejoin`, and let it vote with `members --promote {node}`",
         lines.collect::<Vec<_>>().join(" and "),
         others.collect::<String>()
     )
 }
 
-/// Sets values of the node's file, and lists what it does not list yet; nothing is left of that then.
+/// Sets values in the node's file, appends `unlisted` to its peers, and clears `unlisted`.
 fn write(file: &Path, values: &[(&str, String)], unlisted: &mut Vec<Peer>) -> anyhow::Result<()> {
     config::set_and_list(file, values, unlisted)
         .with_context(|| format!("cannot write {}", file.display()))
@@ -293,7 +302,7 @@ fn write(file: &Path, values: &[(&str, String)], unlisted: &mut Vec<Peer>) -> an
     Ok(())
 }
 
-/// The value in the file.
+/// The value of `joins` in TOML syntax.
 pub(super) fn joins(joins: Joins) -> String {
     match joins {
         Joins::Founds => "\"founds\"".to_owned(),
@@ -302,17 +311,18 @@ pub(super) fn joins(joins: Joins) -> String {
     }
 }
 
-/// Makes the node a voter as soon as it has caught up. Ends when that is done, by this or by an operator.
+/// Promotes the node as soon as it has caught up. Returns once it is a voter, even if an operator
+/// promoted it.
 pub(crate) async fn promote(config: Config, operator: PathBuf) {
     let client = match client(&config, &operator) {
         Ok(client) => client,
-        Err(error) => return tracing::error!("nobody will let this node vote: {error:#}"),
+        Err(error) => return tracing::error!("cannot promote this node: {error:#}"),
     };
     let node = NodeId(config.node);
     let groups: Vec<_> = config.group_ids().collect();
     loop {
         let change = Change::Promote(node);
-        match ensure_in_each(&client, &groups, &change, PROMOTED_WITHIN).await {
+        match ensure_in_each(&client, &groups, &change, PROMOTE_TIMEOUT).await {
             Ok(index) => {
                 let unneeded = unneeded(&config.data);
                 return tracing::warn!(%index, "this node votes again{unneeded}");
@@ -323,31 +333,31 @@ pub(crate) async fn promote(config: Config, operator: PathBuf) {
     }
 }
 
-/// Names the folders that an operator may delete once the node votes again: they fill its disk.
+/// Lists the old data directories, which the operator can delete once the node votes again.
 fn unneeded(data: &Path) -> String {
-    let data = behind_links(data).unwrap_or_else(|_| data.to_owned());
-    let folders = moved_aside(&data).map(|folder| folder.display().to_string());
-    let folders: Vec<_> = folders.collect();
-    match folders.is_empty() {
+    let data = resolve_symlinks(data).unwrap_or_else(|_| data.to_owned());
+    let directories = moved_aside(&data).map(|directory| directory.display().to_string());
+    let directories: Vec<_> = directories.collect();
+    match directories.is_empty() {
         true => String::new(),
         false => format!(
-            "; its earlier data is not needed any more: delete {}",
-            folders.join(" and ")
+            "; its old data is no longer needed: delete {}",
+            directories.join(" and ")
         ),
     }
 }
 
 pub(super) fn client(config: &Config, operator: &Path) -> anyhow::Result<Client> {
     let identity = config.identity.operator(operator)?;
-    // Either may be of long ago, so all addresses are tried.
+    // Either source may be stale, so try the addresses from both.
     let hosts = listed_in(operator).into_iter().chain(config.others());
     let hosts: BTreeSet<_> = hosts
         .filter(|(node, _)| *node != NodeId(config.node))
         .collect();
     anyhow::ensure!(
         !hosts.is_empty(),
-        "only other nodes can take node {} in again, and neither its file nor those in {} name one: put its data folder \
-         back, or found a new cluster from a backup with `restore`",
+        "only other nodes can readmit node {}, and neither its file nor those in {} list any: put \
+         its data directory back, or create a new cluster from a backup with `restore`",
         config.node,
         operator.display()
     );
@@ -359,13 +369,13 @@ pub(super) fn client(config: &Config, operator: &Path) -> anyhow::Result<Client>
     Ok(client)
 }
 
-/// The nodes that the configurations in a folder name. A node's own file lists the founders, who may all have been
-/// replaced since.
-fn listed_in(folder: &Path) -> BTreeSet<(NodeId, HostAddress)> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// The nodes listed in all configuration files in a directory. The node's own file lists only the
+/// initial members, which may all have been replaced.
+fn listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
     let files = files.filter(|file| file.extension().is_some_and(|kind| kind == "toml"));
-    // One that cannot be read may be of another program.
+    // An unreadable file may belong to another program.
     let configs = files.filter_map(|file| Config::read(&file).ok());
     configs.flat_map(|config| config.hosts()).collect()
 }
@@ -373,7 +383,7 @@ fn listed_in(folder: &Path) -> BTreeSet<(NodeId, HostAddress)> {
 #[cfg(test)]
 mod tests {
     use super::{super::renewal::renew, *};
-    use crate::{exit_status::DONE, node::renewal::tests::Folder};
+    use crate::{exit_status::DONE, node::renewal::tests::TestDir};
     use consensus_core::kv::store::KeyValue;
     use consensus_node_core::registry::Shipped;
     use net_quic::processes::free_addresses;
@@ -391,11 +401,11 @@ mod tests {
         assert!(said.contains("--promote 1"), "{said}");
     }
 
-    /// Between the two steps of its readmission no member names it.
+    /// Between its removal and its addition, no member knows the node's address.
     #[test]
     fn a_rejoin_that_was_cut_off_goes_on_with_the_address_that_the_group_knew() {
-        let (folder, _, mut config) = Folder::new("address", &free_addresses(1));
-        let file = folder.0.join("node-1.toml");
+        let (directory, _, mut config) = TestDir::new("address", &free_addresses(1));
+        let file = directory.0.join("node-1.toml");
         // As `members --add` writes the file of a node with a host name.
         config.peers.clear();
         config.listen = ([0, 0, 0, 0], 4700).into();
@@ -408,33 +418,34 @@ mod tests {
         }
     }
 
-    /// With several groups, what is written first costs the node its votes.
+    /// With several groups, the first write would already stop the node from voting.
     #[test]
-    fn a_wrong_folder_for_the_operator_changes_nothing() {
-        let (folder, _, mut config) = Folder::new("nobody", &free_addresses(1));
+    fn a_wrong_directory_for_the_operator_changes_nothing() {
+        let (directory, _, mut config) = TestDir::new("nobody", &free_addresses(1));
         config.groups = 2;
         let (file, disk) = (
-            folder.0.join("node-1.toml"),
-            folder.0.join("data-1/identity"),
+            directory.0.join("node-1.toml"),
+            directory.0.join("data-1/identity"),
         );
         let read = |file| fs::read(file).expect("it was not moved");
         let before = (read(&file), read(&disk));
-        let wrong = folder.0.join("typo");
+        let wrong = directory.0.join("typo");
         let error = readmit(&file, &mut config, &wrong).expect_err("there is no certificate");
         assert!(format!("{error:#}").contains("typo/operator"), "{error:#}");
         assert_eq!((read(&file), read(&disk)), before);
     }
 
-    /// Otherwise a plain start after it would let the empty disk vote in the groups that have not readmitted the node.
+    /// Otherwise a normal start would let the empty disk vote in the groups that have not
+    /// readmitted the node.
     #[test]
     fn a_rejoin_of_several_groups_that_is_cut_off_leaves_no_founder() {
-        let (folder, _, _) = Folder::new("cut-off", &free_addresses(3));
-        let file = folder.0.join("node-1.toml");
+        let (directory, _, _) = TestDir::new("cut-off", &free_addresses(3));
+        let file = directory.0.join("node-1.toml");
         let text = fs::read_to_string(&file).expect("it is there");
         fs::write(&file, format!("groups = 2\n{text}")).expect("the folder is ours");
         let mut config = Config::read(&file).expect("it is good");
-        let data = behind_links(&config.data).expect("it is there");
-        // It ends before any group has been asked.
+        let data = resolve_symlinks(&config.data).expect("it is there");
+        // Stop before any group has been contacted.
         let disk = replace(&file, &mut config, &data, &mut Vec::new());
         let disk = disk.expect("nothing is in its way");
         let config = Config::read(&file).expect("it is good");
@@ -444,43 +455,43 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_does_not_answer_leaves_the_name_of_the_moved_folder() {
-        let (folder, _, config) = Folder::new("unfinished", &free_addresses(1));
+    fn a_group_that_does_not_answer_leaves_the_name_of_the_moved_directory() {
+        let (directory, _, config) = TestDir::new("unfinished", &free_addresses(1));
         let error = anyhow::anyhow!("no answer");
         assert_eq!(unfinished(&error, &config.data), "no answer");
-        let data = behind_links(&config.data).expect("it is there");
+        let data = resolve_symlinks(&config.data).expect("it is there");
         // The second attempt moves nothing.
         for _ in 0..2 {
             renew(&config).expect("nothing is in its way");
             let said = unfinished(&error, &data);
-            let aside = folder.0.join("data-1.damaged-1");
+            let aside = directory.0.join("data-1.damaged-1");
             assert!(said.ends_with(&aside.display().to_string()), "{said}");
         }
     }
 
     #[test]
-    fn an_operator_learns_which_folders_are_not_needed_any_more() {
-        let (folder, _, config) = Folder::new("unneeded", &free_addresses(1));
+    fn an_operator_learns_which_directories_are_not_needed_any_more() {
+        let (directory, _, config) = TestDir::new("unneeded", &free_addresses(1));
         assert_eq!(unneeded(&config.data), "");
         renew(&config).expect("nothing is in its way");
         let said = unneeded(&config.data);
-        let aside = folder.0.join("data-1.damaged-1");
+        let aside = directory.0.join("data-1.damaged-1");
         assert!(said.ends_with(&aside.display().to_string()), "{said}");
     }
 
-    /// The node's file may be an old copy that replaces a lost one, and the operator's folder may be as old.
+    /// Either the node's file or the operator's directory may be a stale copy.
     #[tokio::test]
     async fn other_nodes_are_found_by_the_newer_of_two_files() {
         let addresses = free_addresses(3);
-        let (folder, cluster, new) = Folder::new("stale", &addresses[..2]);
+        let (directory, cluster, new) = TestDir::new("stale", &addresses[..2]);
         let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
         let _two = start.await.expect("it starts");
         let mut old = new.clone();
         old.peers[1].address = addresses[2].to_string();
-        let operator = folder.0.join("operator");
+        let operator = directory.0.join("operator");
         fs::create_dir(&operator).expect("the folder is ours");
         for name in ["ca.pem", "operator.pem", "operator.key"] {
-            fs::copy(folder.0.join(name), operator.join(name)).expect("it is there");
+            fs::copy(directory.0.join(name), operator.join(name)).expect("it is there");
         }
         for (own, other) in [(&old, &new), (&new, &old)] {
             let text = toml::to_string(other).expect("it can be written");
@@ -491,31 +502,33 @@ mod tests {
         }
     }
 
-    /// The data folder would have been moved for nothing.
+    /// Without this check the data directory would be renamed in vain.
     #[tokio::test]
     async fn without_a_leader_there_is_nobody_to_ask() {
-        let (folder, cluster, config) = Folder::new("no-leader", &free_addresses(3));
-        // One of three, which cannot lead.
+        let (directory, cluster, config) = TestDir::new("no-leader", &free_addresses(3));
+        // One node of three cannot elect a leader.
         let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
         let _two = start.await.expect("it starts");
-        let client = client(&config, &folder.0).expect("its certificate is there");
+        let client = client(&config, &directory.0).expect("its certificate is there");
         let groups = [GroupId::default()];
         let found = find_leaders(&client, NodeId(1), &groups, Duration::ZERO).await;
         let error = found.expect_err("node 3 does not run").to_string();
         assert!(error.contains("no other node shows a leader"), "{error}");
     }
 
-    /// An operator may have been faster, or the answer to the last attempt was lost.
+    /// An operator may have promoted the node first, or the response to the last attempt was lost.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_node_that_votes_already_is_asked_for_no_more() {
-        let (folder, cluster, config) = Folder::new("votes", &free_addresses(2));
+        let (directory, cluster, config) = TestDir::new("votes", &free_addresses(2));
         let start = |node| cluster.start::<Raft, _>(NodeId(node), KeyValue::default());
         let (one, two) = tokio::join!(start(1), start(2));
         let (one, two) = (one.expect("it starts"), two.expect("it starts"));
         let ready = (one.wait_until_ready().await, two.wait_until_ready().await);
         assert!(ready.0.is_some() && ready.1.is_some());
-        let promoted =
-            tokio::time::timeout(Duration::from_secs(60), promote(config, folder.0.clone()));
+        let promoted = tokio::time::timeout(
+            Duration::from_secs(60),
+            promote(config, directory.0.clone()),
+        );
         assert!(promoted.await.is_ok(), "it asks for ever");
     }
 }

@@ -1,4 +1,4 @@
-//! SIGHUP: a running node reads its files again.
+//! Reloads a running node's configuration on SIGHUP.
 //!
 //! | what | when it is in force |
 //! |---|---|
@@ -24,7 +24,7 @@ use consensus_core::{
 use consensus_node_core::registry::Registry;
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-/// Applies what has changed in `file`. `config` has the settings that are in force, and is kept up to date.
+/// Applies the changes in `file`, and updates `config`, which holds the settings in effect.
 pub(super) async fn reload<R: Registry, A: Runnable>(
     node: &Replicas<A>,
     file: &Path,
@@ -51,9 +51,9 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
     let Some(new) = new else { return };
     config.identity.clone_from(&new.identity);
     log_unknown_leaders(node, file, &new);
-    log_fixed(file, config, &new);
+    log_unapplied(file, config, &new);
     node.first().set_hosts(new.hosts());
-    // What a later file lacks is named with its present address.
+    // Track the current addresses, for the error if a later file omits a peer.
     for peer in &mut config.peers {
         if let Some(moved) = new.peers.iter().find(|other| other.node == peer.node) {
             peer.address.clone_from(&moved.address);
@@ -62,7 +62,7 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
     node.prefer_leaders(&new);
     config.preferred_leaders.clone_from(&new.preferred_leaders);
     if new.election_timeout != config.election_timeout {
-        retime::<R, A>(node, config, &new);
+        set_election_timeout::<R, A>(node, config, &new);
     }
     if new.snapshot_bytes != config.snapshot_bytes {
         let bytes = usize::try_from(new.snapshot_bytes).unwrap_or(usize::MAX);
@@ -117,7 +117,7 @@ pub(super) fn limit_log_memory<A: Runnable>(node: &Replicas<A>, config: &Config)
     }
 }
 
-/// Lets calls wait for others as long as the configuration says.
+/// Applies `commit_delay` to every replica.
 pub(super) fn delay_commits<A: Runnable>(node: &Replicas<A>, config: &Config) {
     let delay = config.commit_delay.map_or(Duration::ZERO, Into::into);
     for replica in node.all() {
@@ -125,7 +125,11 @@ pub(super) fn delay_commits<A: Runnable>(node: &Replicas<A>, config: &Config) {
     }
 }
 
-fn retime<R: Registry, A: Runnable>(node: &Replicas<A>, config: &mut Config, new: &Config) {
+fn set_election_timeout<R: Registry, A: Runnable>(
+    node: &Replicas<A>,
+    config: &mut Config,
+    new: &Config,
+) {
     if !config.has_election_timeout() {
         return tracing::error!("election_timeout is for raft and multipaxos");
     }
@@ -136,7 +140,7 @@ fn retime<R: Registry, A: Runnable>(node: &Replicas<A>, config: &mut Config, new
     let Some(options) = options::<R, A>(&wanted) else {
         return;
     };
-    // The nodes of this command have no setting for leases, and so none.
+    // The configuration file cannot enable leases.
     match node
         .all()
         .try_for_each(|replica| replica.set_timeouts(&options, Leases::Off))
@@ -146,7 +150,7 @@ fn retime<R: Registry, A: Runnable>(node: &Replicas<A>, config: &mut Config, new
             let set = config.election_timeout.map(Duration::from);
             let set = set.map_or("the default".to_owned(), |set| format!("{set:?}"));
             tracing::warn!(
-                "election_timeout is {set} now; where that is shorter, after ten seconds"
+                "election_timeout is {set} now; a decrease takes effect after ten seconds"
             );
         }
         Err(error) => tracing::error!("the old election_timeout stays in use: {error}"),
@@ -167,13 +171,13 @@ fn log_unknown_leaders<A: Runnable>(node: &Replicas<A>, file: &Path, config: &Co
     }
 }
 
-/// Names what has changed and is not followed.
-fn log_fixed(file: &Path, now: &Config, new: &Config) {
+/// Logs the changes that cannot be applied.
+fn log_unapplied(file: &Path, now: &Config, new: &Config) {
     let file = file.display();
-    for key in fixed(now, new) {
+    for key in restart_changes(now, new) {
         tracing::error!("{file}: `{key}` cannot change while the node runs: restart it");
     }
-    for key in fixed_for_ever(now, new) {
+    for key in immutable_changes(now, new) {
         let life = match key {
             // `--rejoin` writes both.
             "disk" | "joins" => "disk",
@@ -181,13 +185,13 @@ fn log_fixed(file: &Path, now: &Config, new: &Config) {
         };
         tracing::error!(
             "{file}: `{key}` never changes in the life of a {life}: {} before the next start",
-            undoing(now, key)
+            undo_advice(now, key)
         );
     }
     let others = other_founders(now, new);
     if !others.is_empty() {
         tracing::error!(
-            "{file}: [[peer]] lists the founders of the cluster, for ever, and the next start may be refused: undo the \
+            "{file}: [[peer]] must always list the initial members of the cluster, or the next start may fail: undo the \
              change of node {}. `{} members` adds and removes nodes",
             others.join(", "),
             crate::program::name()
@@ -195,8 +199,9 @@ fn log_fixed(file: &Path, now: &Config, new: &Config) {
     }
 }
 
-/// How to undo the change of a key. The old line may be in no other file.
-fn undoing(now: &Config, key: &str) -> String {
+/// Tells the operator how to undo the change of a key, since the old value may be recorded nowhere
+/// else.
+fn undo_advice(now: &Config, key: &str) -> String {
     match toml::Table::try_from(now).map(|mut lines| lines.remove(key)) {
         Ok(Some(value)) => format!("write `{key} = {value}` again"),
         Ok(None) => format!("remove the line `{key}`"),
@@ -204,8 +209,8 @@ fn undoing(now: &Config, key: &str) -> String {
     }
 }
 
-/// Keys that differ and that no start can change either.
-fn fixed_for_ever(now: &Config, new: &Config) -> Vec<&'static str> {
+/// The changed keys that even a restart cannot apply.
+fn immutable_changes(now: &Config, new: &Config) -> Vec<&'static str> {
     differing([
         ("algorithm", now.algorithm == new.algorithm),
         ("groups", now.groups == new.groups),
@@ -216,7 +221,8 @@ fn fixed_for_ever(now: &Config, new: &Config) -> Vec<&'static str> {
     ])
 }
 
-/// Whether the new file names the disk that the node has, if it names any. One from before a `--rejoin` names another.
+/// Whether the new file has the node's current disk ID, or none. A file from before a `--rejoin`
+/// has the old one.
 fn keeps_disk(now: &Config, new: &Config) -> bool {
     let own = |config: &Config| config.disks().remove(&NodeId(now.node));
     match (own(now), own(new)) {
@@ -225,14 +231,15 @@ fn keeps_disk(now: &Config, new: &Config) -> bool {
     }
 }
 
-/// Nodes that only one of two files lists as founders, with their present addresses. One that came later is none, though its own file may list it.
+/// The initial members that only one of the two files lists, with their current addresses. A node
+/// that joined later does not count, although its own file may list it.
 fn other_founders(now: &Config, new: &Config) -> Vec<String> {
     let founders = |config: &Config| -> BTreeSet<_> {
         let is_founder = |peer: &&Peer| now.joins == Joins::Founds || peer.node != now.node;
         let founders = config.peers.iter().filter(is_founder);
         founders.map(|peer| peer.node).collect()
     };
-    // The old entry may be in no other file.
+    // Include the address, which may be recorded nowhere else.
     let described = |node: &u16| match now.peers.iter().find(|peer| peer.node == *node) {
         Some(peer) => format!("{node} ({})", peer.address),
         None => node.to_string(),
@@ -241,8 +248,8 @@ fn other_founders(now: &Config, new: &Config) -> Vec<String> {
     others.iter().map(described).collect()
 }
 
-/// Keys that differ and that a running node cannot change.
-fn fixed(now: &Config, new: &Config) -> Vec<&'static str> {
+/// The changed keys that need a restart.
+fn restart_changes(now: &Config, new: &Config) -> Vec<&'static str> {
     differing([
         ("coordinator", now.coordinator == new.coordinator),
         ("listen", now.listen == new.listen),

@@ -3,7 +3,7 @@
 use super::{
     cluster_settings::GROUPS,
     config::{Config, Joins},
-    stored::{check_number, explain, keep_number},
+    stored::{check_number, explain, store_number},
 };
 use crate::exit_status::{refusal, refused};
 use consensus_core::{
@@ -15,8 +15,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use net_quic::node::{Host, HostSettings, ReplicaSettings, RunningNode, Settings};
 use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, task::Poll};
 
-/// So many groups start at a time. A first start waits for several syncs, which the disk carries out together; each takes a thread.
-const STARTS: usize = 16;
+/// Number of groups that start concurrently. A first start waits for several syncs, which the disk
+/// can batch, but each start occupies a thread.
+const CONCURRENT_STARTS: usize = 16;
 
 /// All replicas of a node; at least one.
 pub(super) struct Replicas<A: Runnable> {
@@ -26,12 +27,13 @@ pub(super) struct Replicas<A: Runnable> {
 }
 
 impl<A: Runnable> Replicas<A> {
-    /// Starts what the configuration describes.
+    /// Starts the configured replicas.
     ///
     /// # Errors
     /// A refusal when the disk, the socket or a replica cannot be used.
     pub(super) async fn start(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
-        // For other algorithms the configuration has been refused. Boxed, or the host would be compiled with this function.
+        // Validation has rejected `groups > 1` for other algorithms. The future is boxed so that
+        // the host's code is not compiled into this function.
         if const { compiled::is_hosted::<A>() } && config.groups > 1 {
             let started: Pin<Box<dyn Future<Output = _>>> =
                 Box::pin(Self::on_host(config, settings));
@@ -40,7 +42,8 @@ impl<A: Runnable> Replicas<A> {
         check_number(config, []).map_err(refused)?;
         let node = compiled::start(settings).await;
         let node = node.map_err(|error| refusal(explain(config, error)))?;
-        // Not too late: nodes with several groups have none in common with this one.
+        // Setting this after the start is safe: nodes with several groups share no group with this
+        // one.
         node.require_equal(GROUPS, "1");
         Ok(Self {
             all: vec![(GroupId::default(), node)],
@@ -51,17 +54,17 @@ impl<A: Runnable> Replicas<A> {
     async fn on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
         let refuse = |error| refusal(explain(config, error));
         let (protocol, options) = (settings.protocol.clone(), settings.runtime.clone());
-        let host = Host::start(of_host(settings)).await.map_err(refuse)?;
+        let host = Host::start(host_settings(settings)).await.map_err(refuse)?;
         let found = host.groups().into_iter().map(|hosted| hosted.group);
         check_number(config, found).map_err(refused)?;
-        keep_number(config);
+        store_number(config);
         host.require_equal(GROUPS, &config.groups.to_string());
         let start = async |group| {
             let mut settings = ReplicaSettings::new(group, config.founders());
             settings.joins = config.joins != Joins::Founds;
             settings.protocol = protocol.clone();
-            // As with one group, so that the two can be compared: the store computes and never waits, so it needs no
-            // task of its own unless the file asks for one.
+            // Use the same options as with one group, so that results are comparable. The store
+            // never blocks, so it gets its own task only if the file asks for one.
             settings.runtime = runtime::Options {
                 status_every: settings.runtime.status_every,
                 ..options.clone()
@@ -70,7 +73,7 @@ impl<A: Runnable> Replicas<A> {
             started.await.map(|replica| (group, replica))
         };
         let starts = stream::iter(config.group_ids()).map(start);
-        let all = starts.buffered(STARTS).try_collect().await;
+        let all = starts.buffered(CONCURRENT_STARTS).try_collect().await;
         let all = all.map_err(refuse)?;
         Ok(Self {
             all,
@@ -78,7 +81,7 @@ impl<A: Runnable> Replicas<A> {
         })
     }
 
-    /// One replica. What belongs to the whole node, such as its connections, can be changed at any.
+    /// The first replica. Node-wide state, such as connections, can be changed through any replica.
     pub(super) fn first(&self) -> &RunningNode<A> {
         &self.all[0].1
     }
@@ -88,10 +91,10 @@ impl<A: Runnable> Replicas<A> {
         self.all.iter().map(|(_, replica)| replica)
     }
 
-    /// Shows all replicas to a monitoring system.
+    /// Serves metrics and probes for all replicas.
     ///
     /// # Errors
-    /// When the address cannot be had.
+    /// If the address cannot be bound.
     pub(super) async fn monitor(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         match &self.host {
             Some(host) => host.monitor(address).await,
@@ -99,7 +102,7 @@ impl<A: Runnable> Replicas<A> {
         }
     }
 
-    /// Tells every replica which nodes should lead its group, as its voters are now.
+    /// Sets each replica's preferred leaders, based on its group's current voters.
     pub(super) fn prefer_leaders(&self, config: &Config) {
         for (group, replica) in &self.all {
             let members = replica.group();
@@ -115,7 +118,7 @@ impl<A: Runnable> Replicas<A> {
     /// Waits until a replica stops by itself.
     ///
     /// # Errors
-    /// What broke.
+    /// The failure that stopped it.
     pub(super) async fn wait(&mut self) -> Result<(), NodeError> {
         let waits = self.all.iter_mut().map(|(_, replica)| replica.wait());
         let mut waits: Vec<_> = waits.map(Box::pin).collect();
@@ -128,10 +131,10 @@ impl<A: Runnable> Replicas<A> {
         stopped.await
     }
 
-    /// Hands over leadership, and ends in good order.
+    /// Transfers leadership and shuts down gracefully.
     ///
     /// # Errors
-    /// What broke before or while shutting down.
+    /// Any failure before or during the shutdown.
     pub(super) async fn shutdown(self) -> Result<(), NodeError> {
         if let Some(host) = self.host {
             host.shutdown().await;
@@ -147,10 +150,10 @@ impl<A: Runnable> Replicas<A> {
     }
 }
 
-/// The same settings for a host.
-fn of_host<A: Runnable>(settings: Settings<A>) -> HostSettings {
+/// Converts a single node's settings to those of a host.
+fn host_settings<A: Runnable>(settings: Settings<A>) -> HostSettings {
     let (cluster, node) = (settings.cluster, settings.node);
-    // The addresses of the nodes are set when they are known.
+    // Peer addresses are set later, once they are known.
     let mut host = HostSettings::new(cluster, node, settings.identity, [].into());
     host.listen = settings.listen;
     host.durability = settings.durability;

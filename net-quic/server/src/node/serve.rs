@@ -1,8 +1,8 @@
-//! One node process from start to end.
+//! The life cycle of a node process.
 
 use super::{
     config::Config,
-    data_folder::{advice, name_disks},
+    data_directory::{advice, name_disks},
     identity_reload::{IdentityReloader, POLL_INTERVAL},
     rejoin,
     reload::{delay_commits, limit_log_memory, reload, schedule_checksums},
@@ -31,15 +31,15 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Placeholder for an address that is configured once the node runs: no node listens on port 0.
-const UNTOLD: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// How often the nodes that should lead are chosen again among the voters. A node has to keep up for longer before it
-/// gets the lead.
-const MEMBERS_SEEN_EVERY: Duration = Duration::from_secs(5);
+/// How often preferred leaders are recomputed from the voters. A node must keep up for longer than
+/// this before it is given leadership.
+const LEADER_PREFERENCE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A node that has shut down ends after this at the latest. Dropping its runtime would wait for a name server that does not answer:
-/// the address of a node that is down is asked for again and again.
-const LEFT_AFTER: Duration = Duration::from_secs(5);
+/// Timeout for shutting down the runtime. Dropping it could block on an unresponsive name server,
+/// because the address of a node that is down is resolved repeatedly.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The triggers of a reload, which have been recording since the command began.
 pub(super) struct Reloads {
@@ -61,7 +61,7 @@ pub(super) fn run<R: Registry, A: Runnable>(
     let runtime = config.runtime()?;
     let serving = serve::<R, A>(config, identity, options, flags, &mut reloads);
     let ended = runtime.block_on(boxed(serving));
-    runtime.shutdown_timeout(LEFT_AFTER);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     ended
 }
 
@@ -94,7 +94,7 @@ async fn serve<R: Registry, A: Runnable>(
     if let Some(cut) = &node.first().report().torn {
         tracing::warn!(
             ?cut,
-            "a torn tail of the log was cut: a crash left it, nothing acknowledged was in it"
+            "truncated a torn tail that a crash left in the log; it held nothing acknowledged"
         );
     }
     if config.supervisor.is_some() {
@@ -117,15 +117,15 @@ async fn serve<R: Registry, A: Runnable>(
     if let Some(address) = config.monitor {
         node.monitor(address).await.map_err(refused)?;
     }
-    let is_far = config.supervisor.is_some_and(|parent| parent.is_far());
-    if is_far || disk.is_some() {
-        supervised::hear_disk_commands(is_far, move |command| match &disk {
+    let is_remote = config.supervisor.is_some_and(|parent| parent.is_remote());
+    if is_remote || disk.is_some() {
+        supervised::serve_disk_commands(is_remote, move |command| match &disk {
             Some(disk) => disk.inject(command),
-            None => Err("this node was not started to have its disk broken".to_owned()),
+            None => Err("this node was not started with disk fault injection".to_owned()),
         })?;
     }
     tokio::pin!(terminated);
-    let mut looks = interval(MEMBERS_SEEN_EVERY);
+    let mut looks = interval(LEADER_PREFERENCE_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut polls = interval(POLL_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -155,12 +155,12 @@ pub async fn meet(
     config: &Config,
     address: SocketAddr,
 ) -> anyhow::Result<BTreeMap<NodeId, SocketAddr>> {
-    supervised::say_ready(NodeAddress {
+    supervised::report_ready(NodeAddress {
         node: config.node,
         address,
     })?;
     // Reading blocks, and the node must continue meanwhile.
-    let told = tokio::task::spawn_blocking(supervised::hear_peers).await??;
+    let told = tokio::task::spawn_blocking(supervised::read_peers).await??;
     let places = told.peers.into_iter();
     Ok(places
         .map(|place| (NodeId(place.node), place.address))
@@ -182,7 +182,10 @@ pub(super) fn link(config: &Config) -> Result<Option<LinkControl>, LinkError> {
 }
 
 fn settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<Settings<A>> {
-    let members = config.founders().into_iter().map(|node| (node, UNTOLD));
+    let members = config
+        .founders()
+        .into_iter()
+        .map(|node| (node, UNKNOWN_ADDRESS));
     let cluster = identity.name().cluster;
     let mut runtime = runtime::Options::default();
     runtime.calls_open = config.calls_open.unwrap_or(runtime.calls_open);

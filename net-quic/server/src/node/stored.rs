@@ -1,9 +1,10 @@
-//! What a data folder says about the replicas of its node. A start and `--check` compare it with the configuration.
+//! Compares the replicas in a data directory with the configuration, for a start and for `--check`.
 //!
-//! The number of groups decides which of them has a key, so it never changes. The folder keeps that of the first start in
-//! `groups/number`: with a higher one the node would found more groups, and look for its keys there.
+//! The number of groups determines the group of each key, so it must never change. The first start
+//! stores it in `groups/number`. With a higher number the node would bootstrap empty groups and
+//! look for existing keys in them.
 
-use super::{config::Config, data_folder::older_file, format::keeps_data};
+use super::{config::Config, data_directory::older_file, format::keeps_data};
 use crate::exit_status::one_line;
 use anyhow::Context as _;
 use consensus_core::{
@@ -19,14 +20,15 @@ use std::{
 
 const FIXED: &str = "the number decides where each key is, so it cannot change";
 
-/// Two numbers.
+/// Enough for two numbers.
 const FILE_MAX: u64 = 64;
 
 fn file(data: &Path) -> PathBuf {
     data.join("groups").join("number")
 }
 
-/// Reads the number of groups; none where it was never written. It stands there twice, so that damage is seen.
+/// Reads the number of groups; `None` if it was never written. The file holds it twice, so that
+/// corruption is detected.
 fn read(data: &Path) -> anyhow::Result<Option<u32>> {
     let file = file(data);
     let bytes = match RealFileSystem.read(&file, FILE_MAX) {
@@ -41,7 +43,7 @@ fn read(data: &Path) -> anyhow::Result<Option<u32>> {
     };
     let number = number.with_context(|| {
         format!(
-            "{} is damaged: it says twice how many groups the node has, such as `48 48`",
+            "{} is damaged: it must hold the number of groups twice, such as `48 48`",
             file.display()
         )
     })?;
@@ -61,10 +63,11 @@ fn write(data: &Path, groups: u32) -> io::Result<()> {
     files.sync_dir(&data.join("groups"))
 }
 
-/// Whether the configuration has as many groups as the folder, where `found` have data.
+/// Checks that the configured number of groups matches the data directory, which has data for the
+/// groups `found`.
 ///
 /// # Errors
-/// Why it has not.
+/// A description of the mismatch.
 pub(super) fn check_number(
     config: &Config,
     found: impl IntoIterator<Item = GroupId>,
@@ -76,21 +79,22 @@ pub(super) fn check_number(
     if let Some(first) = read(&config.data)?.filter(|first| *first != groups) {
         anyhow::bail!("groups = {groups}: {data} was founded with groups = {first}; {FIXED}");
     }
-    // A folder may be older than that file.
-    let is_strange = |group: &GroupId| config.group_ids().all(|known| known != *group);
-    match found.into_iter().find(is_strange) {
-        Some(group) => anyhow::bail!(strange(config, group)),
+    // A directory from an earlier release has no `groups/number`.
+    let is_unexpected = |group: &GroupId| config.group_ids().all(|known| known != *group);
+    match found.into_iter().find(is_unexpected) {
+        Some(group) => anyhow::bail!(unexpected(config, group)),
         None => Ok(()),
     }
 }
 
-fn strange(config: &Config, GroupId(strange): GroupId) -> String {
+fn unexpected(config: &Config, GroupId(unexpected): GroupId) -> String {
     let (groups, data) = (config.groups, config.data.display());
-    format!("groups = {groups}: {data} has group {strange} too; {FIXED}")
+    format!("groups = {groups}: {data} has group {unexpected} too; {FIXED}")
 }
 
-/// Keeps the number of groups, before the first of them is founded. A full disk is no reason not to start.
-pub(super) fn keep_number(config: &Config) {
+/// Stores the number of groups before the first one is bootstrapped. Failure is only logged: a full
+/// disk must not prevent a start.
+pub(super) fn store_number(config: &Config) {
     let data = &config.data;
     if !keeps_data(config) || !matches!(read(data), Ok(None)) {
         return;
@@ -98,13 +102,14 @@ pub(super) fn keep_number(config: &Config) {
     if let Err(error) = write(data, config.groups) {
         let file = file(data);
         tracing::warn!(
-            "{} cannot be written, so another number of groups would not be noticed: {error}",
+            "{} cannot be written, so a change of `groups` would not be detected: {error}",
             file.display()
         );
     }
 }
 
-/// Why a replica does not start, in the words of the configuration: there, shards are no algorithm.
+/// Words a start error in terms of the configuration file, where sharding is a setting and not an
+/// algorithm.
 pub(super) fn explain(config: &Config, error: StartError) -> String {
     const SHARDED: &str = "sharded";
     let line = config.shards.map(|shards| format!("shards = {shards}: "));
@@ -116,7 +121,7 @@ pub(super) fn explain(config: &Config, error: StartError) -> String {
     }
     match &error {
         StartError::OtherProtocol { dir, found, .. } if found == SHARDED => format!(
-            "{} belongs to a node with shards: write the line `shards` as it was, or choose another data folder",
+            "{} belongs to a node with shards: write the line `shards` as it was, or choose another data directory",
             dir.display()
         ),
         StartError::OtherProtocol {
@@ -124,15 +129,15 @@ pub(super) fn explain(config: &Config, error: StartError) -> String {
             found,
             started,
         } if started == SHARDED => format!(
-            "{line}{} belongs to a node of {found} without shards: remove the line `shards`, or choose another data folder",
+            "{line}{} belongs to a node of {found} without shards: remove the line `shards`, or choose another data directory",
             dir.display()
         ),
         StartError::NoFounding { file, .. } => format!(
-            "{} is missing: put it back, or have the groups take the node in again with `--rejoin`",
+            "{} is missing: put it back, or have the groups readmit the node with `--rejoin`",
             file.display()
         ),
         StartError::MoreGroups { groups, .. } => {
-            strange(config, groups.first().copied().unwrap_or_default())
+            unexpected(config, groups.first().copied().unwrap_or_default())
         }
         StartError::Node(NodeError::Recover(_)) => format!("{line}{}", one_line(&error.into())),
         _ => one_line(&error.into()),
@@ -142,16 +147,16 @@ pub(super) fn explain(config: &Config, error: StartError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::renewal::tests::Folder;
+    use crate::node::renewal::tests::TestDir;
     use net_quic::processes::free_addresses;
 
     #[test]
     fn the_number_of_groups_is_kept_once_and_damage_is_named() {
-        let (_folder, _, mut config) = Folder::new("number", &free_addresses(1));
+        let (_directory, _, mut config) = TestDir::new("number", &free_addresses(1));
         std::fs::create_dir(config.data.join("groups")).expect("it is a node without a host");
         for groups in [2, 3] {
             config.groups = groups;
-            keep_number(&config);
+            store_number(&config);
         }
         let error = check_number(&config, []).expect_err("it had two");
         assert!(error.to_string().contains("groups = 2"), "{error}");
@@ -167,7 +172,7 @@ mod tests {
 
     #[test]
     fn shards_are_a_line_and_no_algorithm() {
-        let (_folder, _, mut config) = Folder::new("shards", &free_addresses(1));
+        let (_directory, _, mut config) = TestDir::new("shards", &free_addresses(1));
         let mut said = |shards, found: &str, started: &str| {
             config.shards = shards;
             let (found, started) = (found.to_owned(), started.to_owned());
@@ -187,7 +192,7 @@ mod tests {
 
     #[test]
     fn an_operator_is_told_what_a_command_can_do() {
-        let (_folder, _, config) = Folder::new("missing", &free_addresses(1));
+        let (_directory, _, config) = TestDir::new("missing", &free_addresses(1));
         let (group, file) = (GroupId(7), "data-1/groups/7/founding".into());
         let said = explain(&config, StartError::NoFounding { group, file });
         assert!(

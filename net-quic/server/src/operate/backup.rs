@@ -138,8 +138,8 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         let backup = ShardBackup::verify(&flags.file).map_err(unusable)?;
         if flags.directory.is_some() {
             return Err(refusal(format!(
-                "{file} is a backup of shards: make the new cluster with `init DIR --shards {} --at …`, start its nodes, and name it \
-                 with --config",
+                "{file} is a backup of shards: create the new cluster with `init DIR --shards {} \
+                 --at …`, start its nodes, and pass --config",
                 backup.shards()
             )));
         }
@@ -149,7 +149,8 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
     let backup = Backup::verify(&flags.file).map_err(unusable)?;
     let Some(dir) = &flags.directory else {
         return Err(refusal(format!(
-            "{file} is a backup of a replicated log, from which a new cluster is founded: name its folder, and its nodes with --at"
+            "{file} is a backup of a replicated log, which is restored into a new cluster: give \
+             its directory, and its nodes with --at"
         )));
     };
     let places = layout::places(&flags.at)?;

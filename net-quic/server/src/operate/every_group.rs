@@ -1,6 +1,6 @@
 //! Applies a membership change to every group on a cluster's nodes.
 
-use super::membership::{Membership, Survey, why_unled};
+use super::membership::{Membership, Survey, why_leaderless};
 use crate::progress::Activity;
 use anyhow::Context as _;
 use consensus_core::{
@@ -106,7 +106,7 @@ impl Change {
                 "node {node} has lost its disk, and does not vote before the group has readmitted it: stop it, and repeat \
                  `node --rejoin`"
             )),
-            Some(_) if is_new => Some(format!("another member is node {node}")),
+            Some(_) if is_new => Some(format!("another member already has the ID {node}")),
             None if !is_new => Some(not_a_member(node)),
             Some(known) if known.votes && voters == 1 => Some(format!("only node {node} votes")),
             _ => None,
@@ -115,37 +115,41 @@ impl Change {
 }
 
 fn not_a_member(node: NodeId) -> String {
-    format!("node {node} is no member")
+    format!("node {node} is not a member")
 }
 
 /// Why a group was not changed, worded for an operator. The messages of [`ManageError`] are meant
 /// for programs that call one node.
 #[derive(Debug)]
-struct NotDone {
+struct ChangeFailed {
     answer: ManageError,
     why: String,
 }
 
-impl fmt::Display for NotDone {
+impl fmt::Display for ChangeFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.why)
     }
 }
 
-impl std::error::Error for NotDone {}
+impl std::error::Error for ChangeFailed {}
 
-/// Builds the error for a group's response. `told` is the reason derived from its membership, if
+/// Builds the error for a group's response. `diagnosis` is the reason derived from its membership, if
 /// any.
-async fn not_done(group: &Client, answer: ManageError, told: Option<String>) -> anyhow::Error {
-    let why = match (told, answer) {
-        (Some(told), _) => told,
-        (None, ManageError::NotLeader(_)) => why_unled(group).await,
+async fn change_failed(
+    group: &Client,
+    answer: ManageError,
+    diagnosis: Option<String>,
+) -> anyhow::Error {
+    let why = match (diagnosis, answer) {
+        (Some(diagnosis), _) => diagnosis,
+        (None, ManageError::NotLeader(_)) => why_leaderless(group).await,
         (None, ManageError::NotCaughtUp(node)) => {
-            format!("node {node} does not run, or has not caught up yet")
+            format!("node {node} is not running, or has not caught up yet")
         }
         (None, other) => other.to_string(),
     };
-    anyhow::Error::new(NotDone { answer, why })
+    anyhow::Error::new(ChangeFailed { answer, why })
 }
 
 /// Transfers one group's leadership to `to`, or to the most up-to-date node. Returns the new
@@ -164,14 +168,14 @@ pub(super) async fn lead(
         Ok(leader) => return Ok(leader),
         Err(answer) => answer,
     };
-    let told = match (answer, to) {
+    let diagnosis = match (answer, to) {
         (ManageError::Impossible, Some(to)) => {
             let seen = Survey::default().members(client, id).await;
             seen.and_then(|seen| cannot_lead(&seen, to))
         }
         _ => None,
     };
-    Err(not_done(&group, answer, told).await)
+    Err(change_failed(&group, answer, diagnosis).await)
 }
 
 fn cannot_lead(group: &Membership, node: NodeId) -> Option<String> {
@@ -238,14 +242,14 @@ pub async fn ensure_in_each(
             ManageError::Impossible => survey.members(client, *id).await,
             _ => None,
         };
-        let told = match seen {
+        let diagnosis = match seen {
             Some(seen) if change.is_made(&seen) && !change.is_void(&seen) => {
                 last = seen.index;
                 continue;
             }
             seen => seen.and_then(|seen| change.obstacle(&seen)),
         };
-        let error = not_done(&group, answer, told).await;
+        let error = change_failed(&group, answer, diagnosis).await;
         return Err(match groups {
             [_] => error,
             _ => error.context(format!("group {}", id.0)),
@@ -253,7 +257,7 @@ pub async fn ensure_in_each(
     }
     match change {
         // The ID may be a typo, in which case the intended node is still in every group.
-        Change::Remove(node) if !is_changed => Err(anyhow::Error::new(NotDone {
+        Change::Remove(node) if !is_changed => Err(anyhow::Error::new(ChangeFailed {
             answer: ManageError::Impossible,
             why: match groups {
                 [_] => not_a_member(*node),
@@ -337,7 +341,7 @@ pub(super) async fn withdraw(
     let added = Change::Add(member);
     for id in groups {
         let seen = survey.members(client, *id).await;
-        let seen = seen.with_context(|| format!("group {} does not show its members", id.0))?;
+        let seen = seen.with_context(|| format!("group {} does not report its members", id.0))?;
         if added.is_made(&seen) {
             client.group(*id).remove(node, within).await?;
         }
@@ -348,7 +352,9 @@ pub(super) async fn withdraw(
 /// The group's response behind `error`, if any.
 #[must_use]
 pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
-    error.downcast_ref::<NotDone>().map(|error| error.answer)
+    error
+        .downcast_ref::<ChangeFailed>()
+        .map(|error| error.answer)
 }
 
 #[cfg(test)]
@@ -399,9 +405,12 @@ mod tests {
             "index": 9, "voters": [{ "node": 1 }], "outgoing": [], "learners": [{ "node": 2 }],
         } });
         let seen = Membership::newest([&status]).expect("it has members");
-        let told = |change: Change| change.obstacle(&seen).unwrap_or_default();
-        assert_eq!(told(Change::Promote(NodeId(5))), "node 5 is no member");
-        assert_eq!(told(Change::Remove(NodeId(1))), "only node 1 votes");
+        let diagnosis = |change: Change| change.obstacle(&seen).unwrap_or_default();
+        assert_eq!(
+            diagnosis(Change::Promote(NodeId(5))),
+            "node 5 is not a member"
+        );
+        assert_eq!(diagnosis(Change::Remove(NodeId(1))), "only node 1 votes");
         // A `--rejoin` that was interrupted before it reached this group.
         let others =
             json!({ "index": 0, "voters": [{ "node": 2 }], "outgoing": [], "learners": [] });
@@ -412,7 +421,7 @@ mod tests {
             .unwrap_or_default();
         assert!(said.contains("repeat `node --rejoin`"), "{said}");
         let cannot_lead = |node| cannot_lead(&seen, NodeId(node)).unwrap_or_default();
-        assert_eq!(cannot_lead(5), "node 5 is no member");
+        assert_eq!(cannot_lead(5), "node 5 is not a member");
         assert!(cannot_lead(2).contains("node 2 does not vote yet"));
         assert_eq!(cannot_lead(1), "");
     }

@@ -1,7 +1,7 @@
 //! `consensus-node inspect`: shows every node of a running cluster.
 
 use super::{
-    membership::{Answer, Membership, ask, ask_all, left_out},
+    membership::{Membership, StatusResult, ask, ask_all, left_out},
     reach,
 };
 use crate::{
@@ -15,15 +15,16 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
-/// The command.
+/// Runs `inspect`.
 ///
 /// # Errors
-/// A refusal when no node answers.
+/// A refusal if no node responds.
 pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     let (found, members) = reach::run(async {
         let client = reach::client_to(&flags.nodes)?;
         let mut found = ask_all(&client, client.nodes()).await;
-        // The file lists the founders. Members that have joined since are known to those that answer.
+        // The file lists only the initial members. Learn of later ones from the nodes that
+        // responded.
         let mut joined = Vec::new();
         for (node, address) in members(&client, &found).await.addresses {
             if let Some(address) = address
@@ -37,8 +38,8 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         let members = members(&client, &found).await;
         Ok((found, members))
     })?;
-    let unled = unled(found.values().flatten());
-    let (mut all, mut answered, mut is_whole) = (Map::new(), 0, unled.is_none());
+    let leaderless = leaderless(found.values().flatten());
+    let (mut all, mut answered, mut is_whole) = (Map::new(), 0, leaderless.is_none());
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header([
@@ -59,8 +60,8 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
                 table.add_row(row(&seen, members.problem(node)));
                 with_vote(seen, members.votes(node))
             }
-            // A founder that was removed and stopped.
-            Err(_) if members.are_without(node) => continue,
+            // An initial member that was removed and stopped.
+            Err(_) if members.excludes(node) => continue,
             Err(error) => {
                 crate::output::eshowln!("problem: node {node}: {error}");
                 is_whole = false;
@@ -72,8 +73,8 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     if answered == 0 {
         return Err(refusal("no node answers"));
     }
-    if let Some(unled) = unled {
-        crate::output::eshowln!("problem: {unled}");
+    if let Some(leaderless) = leaderless {
+        crate::output::eshowln!("problem: {leaderless}");
     }
     if flags.json {
         crate::output::showln!("{}", Value::Object(all));
@@ -86,18 +87,20 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
 /// The members of the group, or of all groups together.
 struct Members {
     addresses: BTreeMap<NodeId, Option<HostAddress>>,
-    /// In how many groups each is a learner: it follows, and does not vote.
-    learns: BTreeMap<NodeId, usize>,
-    /// In how many groups each counts as a voter, and takes no part: a `--rejoin` was cut off before them.
+    /// For each node, the number of groups in which it is a learner.
+    learner_in: BTreeMap<NodeId, usize>,
+    /// For each node, the number of groups that list it as a voter although it does not
+    /// participate, because a `--rejoin` was interrupted before it reached them.
     left_out: BTreeMap<NodeId, usize>,
     groups: usize,
-    /// Whether every group has shown its members: only then is anybody else known to be none.
+    /// Whether every group has reported its members. Only then is an unlisted node known not to be
+    /// a member.
     is_whole: bool,
 }
 
 impl Members {
     fn of(memberships: Vec<Membership>, is_whole: bool) -> Self {
-        let (groups, mut learns) = (memberships.len(), BTreeMap::new());
+        let (groups, mut learner_in) = (memberships.len(), BTreeMap::new());
         let mut left_out = BTreeMap::new();
         for group in &memberships {
             let votes = |node: &&NodeId| group.members.get(*node).is_some_and(|known| known.votes);
@@ -108,44 +111,46 @@ impl Members {
         let members = memberships.into_iter().flat_map(|one| one.members);
         let addresses = members.map(|(node, known)| {
             if !known.votes {
-                *learns.entry(node).or_default() += 1;
+                *learner_in.entry(node).or_default() += 1;
             }
             (node, known.address)
         });
         Self {
             addresses: addresses.collect(),
-            learns,
+            learner_in,
             left_out,
             groups,
             is_whole,
         }
     }
 
-    fn are_without(&self, node: NodeId) -> bool {
+    fn excludes(&self, node: NodeId) -> bool {
         self.is_whole && !self.addresses.contains_key(&node)
     }
 
-    /// Whether a node votes in all groups to which it belongs. None when that is not known.
+    /// Whether a node votes in all of its groups. `None` if unknown.
     fn votes(&self, node: NodeId) -> Option<bool> {
         match self.addresses.contains_key(&node) {
-            true => Some(!self.learns.contains_key(&node) && !self.left_out.contains_key(&node)),
+            true => {
+                Some(!self.learner_in.contains_key(&node) && !self.left_out.contains_key(&node))
+            }
             false => self.is_whole.then_some(false),
         }
     }
 
-    /// What is left to do for a node that runs. One that does not vote looks like any other follower, and the next failure
-    /// may stop the group.
+    /// The action that a running node still needs, if any. A non-voter looks like any other
+    /// follower, but leaves the group with less fault tolerance than expected.
     fn problem(&self, node: NodeId) -> Option<String> {
-        if self.are_without(node) {
+        if self.excludes(node) {
             return Some("no member: stop it".to_owned());
         }
-        let [learns, left_out] =
-            [&self.learns, &self.left_out].map(|all| all.get(&node).copied().unwrap_or_default());
+        let [learner_in, left_out] = [&self.learner_in, &self.left_out]
+            .map(|all| all.get(&node).copied().unwrap_or_default());
         let place = match self.groups {
             1 => String::new(),
-            groups => format!(" in {} of {groups} groups", learns + left_out),
+            groups => format!(" in {} of {groups} groups", learner_in + left_out),
         };
-        match (learns, left_out) {
+        match (learner_in, left_out) {
             (0, 0) => None,
             (_, 0) => Some(format!("does not vote{place}: members --promote {node}")),
             _ => Some(format!(
@@ -155,7 +160,7 @@ impl Members {
     }
 }
 
-async fn members(client: &Client, found: &BTreeMap<NodeId, Answer>) -> Members {
+async fn members(client: &Client, found: &BTreeMap<NodeId, StatusResult>) -> Members {
     let mut groups = BTreeMap::<GroupId, Hosts>::new();
     for (node, seen) in found {
         let seen = seen
@@ -173,7 +178,7 @@ async fn members(client: &Client, found: &BTreeMap<NodeId, Answer>) -> Members {
             if group["state"] == "running" {
                 hosts.others.push(*node);
                 if leader.is_none() {
-                    hosts.unled.push(*node);
+                    hosts.leaderless.push(*node);
                 }
             }
         }
@@ -183,7 +188,7 @@ async fn members(client: &Client, found: &BTreeMap<NodeId, Answer>) -> Members {
         memberships.extend(Membership::newest(found.values().flatten()));
         !memberships.is_empty()
     } else {
-        // Thousands of groups, perhaps: all are asked at once.
+        // There may be thousands of groups, so query them concurrently.
         let mut asked = JoinSet::new();
         for (group, mut hosts) in groups {
             let is_down = |node: &NodeId| matches!(found.get(node), Some(Err(_)));
@@ -199,23 +204,23 @@ async fn members(client: &Client, found: &BTreeMap<NodeId, Answer>) -> Members {
     Members::of(memberships, is_whole)
 }
 
-/// The nodes that can show the members of a group.
+/// The nodes that can report a group's members.
 #[derive(Default)]
 struct Hosts {
     leader: Option<NodeId>,
-    /// They run a replica of it.
+    /// The nodes that run a replica of the group.
     others: Vec<NodeId>,
-    /// Those of them that know no leader.
-    unled: Vec<NodeId>,
+    /// Those among them that know no leader.
+    leaderless: Vec<NodeId>,
 }
 
 impl Hosts {
-    /// The members, and whether they are known to be the newest: only the leader's are.
+    /// The membership, and whether it is known to be current, which only the leader's is.
     async fn members(&self, group: &Client) -> (Option<Membership>, bool) {
         if let Some(leader) = self.leader
             && let Some(mut seen) = Membership::newest(&ask(group, leader).await)
         {
-            for node in &self.unled {
+            for node in &self.leaderless {
                 let status = ask(group, *node).await;
                 seen.left_out.extend(status.iter().filter_map(left_out));
             }
@@ -229,8 +234,9 @@ impl Hosts {
     }
 }
 
-/// What is wrong when no node that answers knows a leader. Protocols without a log need none.
-fn unled<'a>(seen: impl Iterator<Item = &'a Value>) -> Option<String> {
+/// Reports groups for which no responding node knows a leader. Protocols without a log need no
+/// leader.
+fn leaderless<'a>(seen: impl Iterator<Item = &'a Value>) -> Option<String> {
     let mut led = BTreeMap::<_, bool>::new();
     for status in seen {
         let several = status["groups"].as_array().into_iter().flatten();
@@ -240,17 +246,17 @@ fn unled<'a>(seen: impl Iterator<Item = &'a Value>) -> Option<String> {
             *led.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
         }
     }
-    let unled = led.values().filter(|is_led| !**is_led).count();
-    match (unled, led.len()) {
+    let leaderless = led.values().filter(|is_led| !**is_led).count();
+    match (leaderless, led.len()) {
         (0, _) => None,
         (_, 1) => Some("no node leads".to_owned()),
-        (unled, groups) => Some(format!("no node leads {unled} of {groups} groups")),
+        (leaderless, groups) => Some(format!("no node leads {leaderless} of {groups} groups")),
     }
 }
 
 /// A node's status for `--json`, with a field that says whether it votes.
 fn with_vote(mut seen: Value, votes: Option<bool>) -> Value {
-    // Until it has read its log, its disk may be one that the group has not readmitted.
+    // Until the node has read its log, it is unknown whether the group has readmitted its disk.
     let is_unread = seen["members"].is_null() && !seen["log"].is_null();
     let votes = votes.filter(|votes| !(*votes && is_unread));
     if let (Some(fields), Some(votes)) = (seen.as_object_mut(), votes) {
@@ -309,8 +315,8 @@ mod tests {
         Membership::newest([&status]).expect("it has members")
     }
 
-    /// After `members --add` without `--promote`, and after a `--rejoin` that was cut off: two of three nodes run, and nothing
-    /// can be written.
+    /// This happens after `members --add` without `--promote`, and after an interrupted `--rejoin`:
+    /// two of three nodes are running, yet writes fail.
     #[test]
     fn a_member_that_does_not_vote_is_no_healthy_follower() {
         let (with, without) = (json!([{ "node": 4 }]), json!([]));
@@ -339,7 +345,7 @@ mod tests {
         );
         assert_eq!(Members::of(vec![], false).votes(NodeId(4)), None);
 
-        // The `--rejoin` was cut off before the second group, which counts on the disk that was lost.
+        // `--rejoin` was interrupted before the second group, which still lists the lost disk.
         let first = json!({ "members": {
             "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
@@ -358,16 +364,16 @@ mod tests {
     #[test]
     fn a_cluster_without_a_leader_is_no_healthy_one() {
         let knows = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
-        let unled = |seen: &[Value]| unled(seen.iter()).unwrap_or_default();
-        assert_eq!(unled(&[knows(None), knows(None)]), "no node leads");
-        assert_eq!(unled(&[knows(None), knows(Some(2))]), "");
+        let leaderless = |seen: &[Value]| leaderless(seen.iter()).unwrap_or_default();
+        assert_eq!(leaderless(&[knows(None), knows(None)]), "no node leads");
+        assert_eq!(leaderless(&[knows(None), knows(Some(2))]), "");
         assert_eq!(
-            unled(&[json!({ "log": null, "leader": null })]),
+            leaderless(&[json!({ "log": null, "leader": null })]),
             "",
             "Paxos"
         );
         let group = |group: u32, leader: Option<u16>| json!({ "group": group, "leader": leader });
         let host = json!({ "groups": [group(1, Some(1)), group(2, None)] });
-        assert_eq!(unled(&[host]), "no node leads 1 of 2 groups");
+        assert_eq!(leaderless(&[host]), "no node leads 1 of 2 groups");
     }
 }

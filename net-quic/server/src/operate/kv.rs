@@ -19,13 +19,13 @@ use consensus_core::{
 use net_quic::{CallError, Client, SessionError};
 use std::time::Duration;
 
-/// Longer than any election with the default time-outs.
-const DONE_WITHIN: Duration = Duration::from_secs(10);
+/// Longer than any election with the default timeouts.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The command.
+/// Runs `kv`.
 ///
 /// # Errors
-/// A refusal when the cluster does not do it.
+/// A refusal if the operation fails or its outcome is unknown.
 pub(crate) fn kv(flags: &KvFlags) -> anyhow::Result<u8> {
     let key = Bytes::copy_from_slice(flags.key.as_bytes());
     let value = flags.value.clone().map(Bytes::from);
@@ -52,10 +52,10 @@ pub(crate) fn kv(flags: &KvFlags) -> anyhow::Result<u8> {
     Ok(DONE)
 }
 
-/// What the cluster has done.
+/// The result of an operation.
 enum Done {
     Read(Option<Bytes>),
-    /// By this entry or transaction.
+    /// Holds the log entry or transaction that made the write.
     Written(String),
 }
 
@@ -63,9 +63,9 @@ async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow
     let result = match value {
         Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
         None => {
-            // Nodes whose disks are full open no session.
-            let read = client.read(kv::encode(&Operation::Get { key }), DONE_WITHIN);
-            read.await.map_err(|error| unanswered(error, false))?
+            // Read without a session, which nodes with full disks cannot open.
+            let read = client.read(kv::encode(&Operation::Get { key }), TIMEOUT);
+            read.await.map_err(|error| operator_error(error, false))?
         }
     };
     match Outcome::decode(result).map_err(refused)? {
@@ -99,22 +99,23 @@ async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow:
 }
 
 async fn call(client: &Client, body: Bytes, writes: bool) -> anyhow::Result<Bytes> {
-    let session = client.session(DONE_WITHIN).await;
-    let mut session = session.map_err(|error| unanswered(error, false))?;
+    let session = client.session(TIMEOUT).await;
+    let mut session = session.map_err(|error| operator_error(error, false))?;
     let called = session.call(body).await;
-    called.map_err(|error| unanswered(error, writes))
+    called.map_err(|error| operator_error(error, writes))
 }
 
-/// The errors of a session are for programs, which can ask again in it.
-fn unanswered(error: SessionError, has_written: bool) -> anyhow::Error {
+/// Rewords a session error for an operator. Its own message is meant for programs, which can retry
+/// within the session.
+fn operator_error(error: SessionError, has_written: bool) -> anyhow::Error {
     let why = match error {
         SessionError::Unknown if has_written => {
-            "no answer in time; it may have been written, or may be yet".to_owned()
+            "no answer in time; the value may have been written, or may still be".to_owned()
         }
         SessionError::Unknown | SessionError::Refused(Refusal::NotLeader(_)) => {
             "no answer in time".to_owned()
         }
-        // Only the last one that was asked. Others may run, and know no leader.
+        // This describes only the last node tried. Others may be running without a leader.
         SessionError::Unreachable(
             error @ (CallError::Unreachable { .. } | CallError::UnknownNode(_)),
         ) => error.to_string(),
@@ -135,10 +136,10 @@ mod tests {
 
     #[test]
     fn an_operator_is_told_whether_a_key_may_have_been_written() {
-        let said = |error, has_written| unanswered(error, has_written).to_string();
+        let said = |error, has_written| operator_error(error, has_written).to_string();
         assert!(said(SessionError::Unknown, true).contains("may have been written"));
-        let unled = SessionError::Refused(Refusal::NotLeader(None));
-        for nothing_written in [said(SessionError::Unknown, false), said(unled, true)] {
+        let leaderless = SessionError::Refused(Refusal::NotLeader(None));
+        for nothing_written in [said(SessionError::Unknown, false), said(leaderless, true)] {
             assert!(nothing_written.starts_with("no answer in time: `inspect`"));
         }
     }
@@ -150,7 +151,7 @@ mod tests {
             node: NodeId(3),
             reason: "no connection in time".to_owned(),
         };
-        let said = unanswered(SessionError::Unreachable(down), false).to_string();
+        let said = operator_error(SessionError::Unreachable(down), false).to_string();
         assert!(said.starts_with("node 3 cannot be reached"), "{said}");
         assert!(said.ends_with("`inspect` shows whether a node leads"));
     }

@@ -37,7 +37,7 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let places = places(hosts)?;
     if dir.exists() {
         return Err(refusal(format!(
-            "{} exists: a new cluster needs a folder of its own",
+            "{} exists: a new cluster needs a directory of its own",
             dir.display()
         )));
     }

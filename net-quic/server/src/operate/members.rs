@@ -17,14 +17,14 @@ use serde_json::Value;
 use std::{convert::Infallible, time::Duration};
 
 /// Timeout for a change in one group, allowing for an election.
-const CHANGED_WITHIN: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a removal in one group. A removal is rejected while too few other nodes respond.
-const REMOVED_WITHIN: Duration = Duration::from_secs(10);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a new node to catch up, allowing for a long log.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// After this long the operator is told what a promotion is waiting for. Longer than any election
 /// with the default timeouts.
-const TOLD_AFTER: Duration = Duration::from_secs(10);
+const PROGRESS_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs `members`.
 ///
@@ -59,7 +59,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
         };
         let what = &flags.what;
         let said = if let (Some(host), Some((_, reach))) = (&what.add, &configured) {
-            newcomer::add(&client, &groups, &reach.config, host, CHANGED_WITHIN).await?
+            newcomer::add(&client, &groups, &reach.config, host, CHANGE_TIMEOUT).await?
         } else if let Some(node) = what.promote {
             let done = promote(&client, &groups, NodeId(node)).await;
             let place = place(done.map_err(refused)?);
@@ -67,7 +67,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             format!("node {node} votes {place}")
         } else if let Some(node) = what.remove {
             let change = Change::Remove(NodeId(node));
-            let done = ensure_in_each(&client, &groups, &change, REMOVED_WITHIN).await;
+            let done = ensure_in_each(&client, &groups, &change, REMOVE_TIMEOUT).await;
             let place = place(done.map_err(refused)?);
             settled(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
@@ -82,7 +82,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             let place = place(done.map_err(refused)?);
             format!("node {} is at {} {place}", moved.node, moved.to)
         } else {
-            let led = lead(&client, groups[0], what.lead.map(NodeId), CHANGED_WITHIN).await;
+            let led = lead(&client, groups[0], what.lead.map(NodeId), CHANGE_TIMEOUT).await;
             format!("node {} leads", led.map_err(refused)?)
         };
         crate::output::showln!("{said}");
@@ -102,8 +102,9 @@ fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
     }
     if flags.what.moved.is_some() {
         return Err(refusal(
-            "a service tells where its nodes are: call `ClusterDir::join` at the node, with its new address. That of a founder \
-             is changed in the addresses of the `ClusterDir`, at every node",
+            "a service manages its own addresses: call `ClusterDir::join` on the node with its new \
+             address. For an initial member, change the addresses passed to `ClusterDir` on every \
+             node",
         ));
     }
     Ok(())
@@ -112,15 +113,16 @@ fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
 /// Promotes a node once it has caught up. The operator may have to start it first.
 async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Promote(node);
-    let promoted = ensure_in_each(client, groups, &change, TOLD_AFTER).await;
+    let promoted = ensure_in_each(client, groups, &change, PROGRESS_DELAY).await;
     let waits = |answer: ManageError| answer.is_passing() || answer == ManageError::Unknown;
     match promoted {
         Err(error) if answer(&error).is_some_and(waits) => {
             crate::output::eshowln!(
-                "waiting for ten minutes at most until node {node} has caught up; start it if it does not run"
+                "waiting up to ten minutes for node {node} to catch up; start it if it is not \
+                 running"
             );
             tokio::select! {
-                promoted = ensure_in_each(client, groups, &change, CAUGHT_UP_WITHIN) => promoted,
+                promoted = ensure_in_each(client, groups, &change, CATCH_UP_TIMEOUT) => promoted,
                 never = report_catch_up(client, groups, node) => match never {},
             }
         }
@@ -177,7 +179,7 @@ async fn readdress(
     let is_listed = config.listed().contains_key(node);
     if is_listed && known_address(client, groups, *node).await.is_none() {
         return Err(refusal(format!(
-            "node {node} is a founder: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
+            "node {node} is an initial member: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
         )));
     }
     let there = reach::client_of(reach, config, [(*node, to.clone())].into())?;
@@ -186,7 +188,7 @@ async fn readdress(
         Ok(_) => client.set_host(*node, to.clone()),
         Err(error) if is_another(&error) => {
             return Err(refusal(format!(
-                "what answers at {to} is not node {node}: {error}"
+                "the process at {to} is not node {node}: {error}"
             )));
         }
         Err(error) => {
@@ -202,7 +204,7 @@ async fn readdress(
         }
     }
     let change = Change::Move(*node, to.clone());
-    ensure_in_each(client, groups, &change, CHANGED_WITHIN).await
+    ensure_in_each(client, groups, &change, CHANGE_TIMEOUT).await
 }
 
 /// Whether a process responded but failed to authenticate as the node.

@@ -12,23 +12,23 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's status, or the error from requesting it.
-pub(super) type Answer = Result<Value, CallError>;
+pub(super) type StatusResult = Result<Value, CallError>;
 
 /// Requests a node's status, or that of its replica if `client` addresses one of several groups.
-pub(super) async fn ask(client: &Client, node: NodeId) -> Answer {
-    let text = client.inspect(node, ANSWERED_WITHIN).await?;
+pub(super) async fn ask(client: &Client, node: NodeId) -> StatusResult {
+    let text = client.inspect(node, STATUS_TIMEOUT).await?;
     let status = serde_json::from_str(&text);
-    status.map_err(|error| CallError::Denied(format!("no status can be read: {error}")))
+    status.map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
 }
 
 /// Like `ask`, for several nodes.
 pub(super) async fn ask_all(
     client: &Client,
     nodes: impl IntoIterator<Item = NodeId>,
-) -> BTreeMap<NodeId, Answer> {
+) -> BTreeMap<NodeId, StatusResult> {
     let ask = |node| {
         let client = client.clone();
         async move { ask(&client, node).await }
@@ -37,10 +37,10 @@ pub(super) async fn ask_all(
 }
 
 /// Asks all nodes concurrently. Sequentially, each node that is down would add a full timeout.
-async fn ask_concurrently<F: Future<Output = Answer> + Send + 'static>(
+async fn ask_concurrently<F: Future<Output = StatusResult> + Send + 'static>(
     nodes: impl IntoIterator<Item = NodeId>,
     ask: impl Fn(NodeId) -> F,
-) -> BTreeMap<NodeId, Answer> {
+) -> BTreeMap<NodeId, StatusResult> {
     let mut asked = JoinSet::new();
     for node in nodes {
         let answer = ask(node);
@@ -51,14 +51,14 @@ async fn ask_concurrently<F: Future<Output = Answer> + Send + 'static>(
 
 /// Explains why no leader responded to an operator. The rejection itself describes only one node,
 /// and also occurs if none was reachable.
-pub(super) async fn why_unled(group: &Client) -> String {
+pub(super) async fn why_leaderless(group: &Client) -> String {
     let answers = ask_all(group, group.nodes()).await;
     let answers: Vec<_> = answers.into_values().collect();
-    unled(&answers)
+    leaderless(&answers)
 }
 
-fn unled(answers: &[Answer]) -> String {
-    let runs = |answer: &Answer| matches!(answer, Ok(_) | Err(CallError::Denied(_)));
+fn leaderless(answers: &[StatusResult]) -> String {
+    let runs = |answer: &StatusResult| matches!(answer, Ok(_) | Err(CallError::Denied(_)));
     let mut seen = answers.iter().flatten();
     let why = match () {
         () if !answers.iter().any(runs) => "no node answers",
@@ -74,7 +74,7 @@ fn unled(answers: &[Answer]) -> String {
 }
 
 /// A member as listed in the group's log.
-pub(super) struct Known {
+pub(super) struct MemberInfo {
     pub(super) votes: bool,
     pub(super) disk: Option<String>,
     pub(super) address: Option<HostAddress>,
@@ -83,7 +83,7 @@ pub(super) struct Known {
 /// All members, and the index of the log entry that lists them.
 pub(super) struct Membership {
     pub(super) index: Index,
-    pub(super) members: SortedMap<NodeId, Known>,
+    pub(super) members: SortedMap<NodeId, MemberInfo>,
     /// Nodes that are running but not participating: see [`left_out`].
     pub(super) left_out: SortedSet<NodeId>,
 }
@@ -170,7 +170,7 @@ impl Survey {
             .await
     }
 
-    async fn ask_until_shown<F: Future<Output = Answer>>(
+    async fn ask_until_shown<F: Future<Output = StatusResult>>(
         &mut self,
         nodes: &[NodeId],
         ask: impl Fn(NodeId) -> F,
@@ -186,7 +186,7 @@ impl Survey {
         }
     }
 
-    async fn ask_each<F: Future<Output = Answer>>(
+    async fn ask_each<F: Future<Output = StatusResult>>(
         &mut self,
         nodes: impl Iterator<Item = NodeId>,
         ask: impl Fn(NodeId) -> F,
@@ -216,9 +216,9 @@ impl Survey {
     }
 }
 
-fn known(member: &Value, votes: bool) -> Option<(NodeId, Known)> {
+fn known(member: &Value, votes: bool) -> Option<(NodeId, MemberInfo)> {
     let text = |name: &str| member[name].as_str();
-    let known = Known {
+    let known = MemberInfo {
         votes,
         disk: text("disk").map(str::to_owned),
         address: text("address").and_then(|address| address.parse().ok()),
@@ -237,12 +237,12 @@ mod tests {
     async fn nodes_that_are_down_are_waited_for_together() {
         let began = Instant::now();
         let silent = |_| async {
-            sleep(ANSWERED_WITHIN).await;
+            sleep(STATUS_TIMEOUT).await;
             Err(CallError::Timeout)
         };
         let answers = ask_concurrently((1..=4).map(NodeId), silent).await;
         assert_eq!(answers.len(), 4);
-        assert!(began.elapsed() < 2 * ANSWERED_WITHIN);
+        assert!(began.elapsed() < 2 * STATUS_TIMEOUT);
     }
 
     /// The last node tried may have known no leader, or none may have been reachable.
@@ -250,20 +250,20 @@ mod tests {
     fn an_operator_is_told_whether_any_node_answers_and_whether_one_leads() {
         let down = || Err(CallError::Timeout);
         let knows = |leader: Option<u16>| Ok(json!({ "leader": leader }));
-        assert_eq!(unled(&[down(), down()]), "no node answers");
-        assert!(unled(&[down(), knows(None)]).starts_with("no node leads"));
-        assert!(unled(&[Err(CallError::Denied(String::new()))]).starts_with("no node leads"));
+        assert_eq!(leaderless(&[down(), down()]), "no node answers");
+        assert!(leaderless(&[down(), knows(None)]).starts_with("no node leads"));
+        assert!(leaderless(&[Err(CallError::Denied(String::new()))]).starts_with("no node leads"));
         let refused = Err(CallError::Unreachable {
             node: NodeId(1),
             reason: "certificate revoked".to_owned(),
         });
-        let said = unled(&[down(), refused]);
+        let said = leaderless(&[down(), refused]);
         assert!(
             said.starts_with("no node answers (") && said.contains("revoked"),
             "{said}"
         );
         assert_eq!(
-            unled(&[knows(None), knows(Some(3))]),
+            leaderless(&[knows(None), knows(Some(3))]),
             "the leader does not answer"
         );
     }

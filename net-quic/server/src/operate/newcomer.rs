@@ -3,7 +3,7 @@
 use super::{
     every_group::{Change, answer, ensure_in_each, withdraw},
     layout,
-    membership::{Known, Membership, Survey},
+    membership::{MemberInfo, Membership, Survey},
 };
 use crate::{
     certs::Files,
@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-/// Adds a node at `host`, creating its files next to the configuration file `beside`. Resumes an
+/// Adds a node at `host`, creating its files next to the configuration file `config_file`. Resumes an
 /// interrupted command for the same address.
 ///
 /// # Errors
@@ -30,13 +30,13 @@ use std::{
 pub(super) async fn add(
     client: &Client,
     groups: &[GroupId],
-    beside: &Path,
+    config_file: &Path,
     host: &HostAddress,
     within: Duration,
 ) -> anyhow::Result<String> {
-    let folder = beside.parent().unwrap_or(Path::new(""));
-    let authority = ClusterCa::load(folder).map_err(refused)?;
-    let config = Config::read(beside)?;
+    let directory = config_file.parent().unwrap_or(Path::new(""));
+    let authority = ClusterCa::load(directory).map_err(refused)?;
+    let config = Config::read(config_file)?;
     let members = members_of_each(client, groups).await?;
     if let Some((number, known)) = reached_at(host, &config, &members).next() {
         if config.listed().contains_key(number) {
@@ -44,7 +44,7 @@ pub(super) async fn add(
                 "node {number} has the address {host}: name another, or remove that node first, with `--remove {number}`"
             )));
         }
-        let newcomer = Newcomer::new(*number, folder);
+        let newcomer = Newcomer::new(*number, directory);
         let disk = newcomer.disk(known).ok_or_else(|| {
             refusal(format!(
                 "node {number} has the address {host}, and {} is not its file: remove that node first, with `--remove \
@@ -61,27 +61,27 @@ pub(super) async fn add(
         let add = Change::Add(member_at(*number, disk, host));
         let added = ensure_in_each(client, groups, &add, within).await;
         let added = added.map_err(|error| refusal(newcomer.undecided(&error)))?;
-        return Ok(newcomer.taken_in(groups, added, beside));
+        return Ok(newcomer.finish_added(groups, added, config_file));
     }
     // Pick an ID above all members, since lower ones may belong to removed nodes. Existing files
     // rule out further IDs.
     let all = members.iter().flat_map(|group| group.members.keys());
     let highest = client.nodes().chain(all.copied()).max();
     let numbers = highest.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
-    let mut new = numbers.map(|number| Newcomer::new(NodeId(number), folder));
+    let mut new = numbers.map(|number| Newcomer::new(NodeId(number), directory));
     let attempt = attempt(host, &members);
     let is_ours = |new: &Newcomer| {
         let is_free = !new.config.exists() && !new.data.exists();
-        is_free || new.begun_by(&attempt).is_some()
+        is_free || new.resumable_disk(&attempt).is_some()
     };
-    let newcomer = new.find(is_ours).context("no number is free")?;
-    let disk = match newcomer.begun_by(&attempt) {
+    let newcomer = new.find(is_ours).context("no unused node ID is left")?;
+    let disk = match newcomer.resumable_disk(&attempt) {
         Some(disk) => disk,
-        None => newcomer.make(&authority, &config, folder, host, &attempt)?,
+        None => newcomer.make(&authority, &config, directory, host, &attempt)?,
     };
     let member = member_at(newcomer.number, disk, host);
     match ensure_in_each(client, groups, &Change::Add(member.clone()), within).await {
-        Ok(index) => Ok(newcomer.taken_in(groups, index, beside)),
+        Ok(index) => Ok(newcomer.finish_added(groups, index, config_file)),
         Err(error) if answer(&error) == Some(ManageError::Impossible) => {
             // Earlier groups may already have added the node, so undo that.
             if let Err(left) = withdraw(client, groups, member, within).await {
@@ -90,7 +90,7 @@ pub(super) async fn add(
             }
             newcomer.forget();
             Err(refusal(format!(
-                "the group does not take in node {}: {}",
+                "the group did not add node {}: {}",
                 newcomer.number,
                 one_line(&error)
             )))
@@ -114,9 +114,9 @@ fn attempt(host: &HostAddress, groups: &[Membership]) -> String {
 
 /// Removes a node's marker of an interrupted attempt, because the groups have changed its
 /// membership since.
-pub(super) fn settled(beside: &Path, node: NodeId) {
-    let folder = beside.parent().unwrap_or(Path::new(""));
-    let _ = fs::remove_file(Newcomer::new(node, folder).begun);
+pub(super) fn settled(config_file: &Path, node: NodeId) {
+    let directory = config_file.parent().unwrap_or(Path::new(""));
+    let _ = fs::remove_file(Newcomer::new(node, directory).marker);
 }
 
 /// The membership of every group.
@@ -149,7 +149,7 @@ pub(super) fn reached_at<'a>(
     host: &HostAddress,
     config: &Config,
     groups: &'a [Membership],
-) -> impl Iterator<Item = (&'a NodeId, &'a Known)> {
+) -> impl Iterator<Item = (&'a NodeId, &'a MemberInfo)> {
     let listed = config.listed();
     let all = groups.iter().flat_map(|group| &group.members);
     all.filter(move |(node, known)| listed.get(*node).or(known.address.as_ref()) == Some(host))
@@ -163,23 +163,23 @@ struct Newcomer {
     data: PathBuf,
     /// Marker file that holds the [`attempt`], from the creation of the files until all groups have
     /// added the node.
-    begun: PathBuf,
+    marker: PathBuf,
 }
 
 impl Newcomer {
-    fn new(number: NodeId, folder: &Path) -> Self {
+    fn new(number: NodeId, directory: &Path) -> Self {
         Self {
             number,
-            files: Files::of(Role::Node(number), folder),
-            config: folder.join(format!("node-{number}.toml")),
-            data: folder.join(format!("data-{number}")),
-            begun: folder.join(format!("node-{number}.toml.begun")),
+            files: Files::of(Role::Node(number), directory),
+            config: directory.join(format!("node-{number}.toml")),
+            data: directory.join(format!("data-{number}")),
+            marker: directory.join(format!("node-{number}.toml.begun")),
         }
     }
 
     /// The disk ID of a node that an earlier command created here. `None` if the group lists a
     /// different disk.
-    fn disk(&self, known: &Known) -> Option<DiskId> {
+    fn disk(&self, known: &MemberInfo) -> Option<DiskId> {
         let disk = Config::read(&self.config).ok()?.disk?.0;
         (known.disk == Some(disk.to_string())).then_some(disk)
     }
@@ -187,12 +187,12 @@ impl Newcomer {
     /// The disk ID of a node created by an earlier command with the same [`attempt`], interrupted
     /// before any group added it. `None` if the node has run here since, because its log may hold
     /// promises.
-    fn begun_by(&self, attempt: &str) -> Option<DiskId> {
-        let begun = fs::read_to_string(&self.begun).ok()?;
+    fn resumable_disk(&self, attempt: &str) -> Option<DiskId> {
+        let marker = fs::read_to_string(&self.marker).ok()?;
         let disk = Config::read(&self.config).ok()?.disk?.0;
         let found = wal::inspect(&self.data).ok()?;
         let is_unused = found.disk == disk && found.boot == Boot::default();
-        (begun == attempt && is_unused).then_some(disk)
+        (marker == attempt && is_unused).then_some(disk)
     }
 
     /// Creates all the files or none. A leftover file would block this ID for the next attempt.
@@ -200,12 +200,12 @@ impl Newcomer {
         &self,
         authority: &ClusterCa,
         config: &Config,
-        folder: &Path,
+        directory: &Path,
         host: &HostAddress,
         attempt: &str,
     ) -> anyhow::Result<DiskId> {
         self.claim()?;
-        let made = self.write(authority, config, folder, host, attempt);
+        let made = self.write(authority, config, directory, host, attempt);
         if made.is_err() {
             self.forget();
         }
@@ -220,10 +220,11 @@ impl Newcomer {
             let data = self.data.display();
             refusal(match error.kind() {
                 io::ErrorKind::AlreadyExists => format!(
-                    "{data} is there already. If another command has just made it, repeat this one; if it is a link, remove \
-                     it, and move the new folder to that disk afterwards"
+                    "{data} already exists. If another command has just created it, repeat this \
+                     one; if it is a symlink, remove it, and move the new directory to that disk \
+                     afterwards"
                 ),
-                _ => format!("cannot make {data}: {error}"),
+                _ => format!("cannot create {data}: {error}"),
             })
         })
     }
@@ -232,7 +233,7 @@ impl Newcomer {
         &self,
         authority: &ClusterCa,
         config: &Config,
-        folder: &Path,
+        directory: &Path,
         host: &HostAddress,
         attempt: &str,
     ) -> anyhow::Result<DiskId> {
@@ -240,10 +241,10 @@ impl Newcomer {
         let (certificate, key) = (&self.files.certificate, &self.files.key);
         identity.save(certificate, key).map_err(refused)?;
         let disk = node::init(&self.data, identity.name().cluster, self.number).map_err(refused)?;
-        fs::write(&self.begun, attempt)
-            .with_context(|| format!("cannot write {}", self.begun.display()))
+        fs::write(&self.marker, attempt)
+            .with_context(|| format!("cannot write {}", self.marker.display()))
             .map_err(refused)?;
-        let text = configuration(self.number, disk, config, folder, host);
+        let text = configuration(self.number, disk, config, directory, host);
         crate::output::write_file(&self.config, &text)?;
         Ok(disk)
     }
@@ -253,15 +254,15 @@ impl Newcomer {
         let Files {
             certificate, key, ..
         } = &self.files;
-        for file in [certificate, key, &self.config, &self.begun] {
+        for file in [certificate, key, &self.config, &self.marker] {
             let _ = fs::remove_file(file);
         }
         let _ = fs::remove_dir_all(&self.data);
     }
 
     /// Removes the marker file, and returns the operator's next steps.
-    fn taken_in(&self, groups: &[GroupId], index: Index, beside: &Path) -> String {
-        let _ = fs::remove_file(&self.begun);
+    fn finish_added(&self, groups: &[GroupId], index: Index, config_file: &Path) -> String {
+        let _ = fs::remove_file(&self.marker);
         let (number, program) = (self.number, crate::program::name());
         format!(
             "node {number} belongs to {}; start it, then let it vote:\n  \
@@ -271,7 +272,7 @@ impl Newcomer {
                 count => format!("all {count} groups"),
             },
             quoted(&self.config.display().to_string()),
-            quoted(&beside.display().to_string())
+            quoted(&config_file.display().to_string())
         )
     }
 
@@ -279,7 +280,7 @@ impl Newcomer {
     fn undecided(&self, error: &anyhow::Error) -> String {
         let number = self.number;
         format!(
-            "node {number} may not belong to every group: {}. Repeat the command to go on, or remove the node with \
+            "node {number} may not belong to every group: {}. Repeat the command to resume, or remove the node with \
              `--remove {number}`",
             one_line(error)
         )
@@ -292,7 +293,7 @@ fn configuration(
     number: NodeId,
     disk: DiskId,
     config: &Config,
-    folder: &Path,
+    directory: &Path,
     host: &HostAddress,
 ) -> String {
     let mut text = String::new();
@@ -308,7 +309,7 @@ fn configuration(
         layout::listen(host)
     );
     if let Some(revoked) = &config.identity.revoked {
-        let file = revoked.strip_prefix(folder).unwrap_or(revoked);
+        let file = revoked.strip_prefix(directory).unwrap_or(revoked);
         let file = toml::Value::from(file.display().to_string());
         let _ = writeln!(text, "revoked = {file}");
     }
@@ -342,13 +343,13 @@ mod tests {
     #[test]
     fn what_others_have_made_for_a_node_of_that_number_stays() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let folder = dir.path().join("cluster");
+        let directory = dir.path().join("cluster");
         let founder = "127.0.0.1:1".parse().expect("it is an address");
-        ClusterDir::open_or_create(&folder, &[founder]).expect("it is new");
-        let authority = ClusterCa::load(&folder).expect("it was made");
+        ClusterDir::open_or_create(&directory, &[founder]).expect("it is new");
+        let authority = ClusterCa::load(&directory).expect("it was made");
         let host = "127.0.0.1:4".parse().expect("it can be reached");
-        let newcomer = Newcomer::new(NodeId(4), &folder);
-        let make = || newcomer.make(&authority, &config(), &folder, &host, "");
+        let newcomer = Newcomer::new(NodeId(4), &directory);
+        let make = || newcomer.make(&authority, &config(), &directory, &host, "");
 
         symlink("disk/data-4", &newcomer.data).expect("nothing is there");
         make().expect_err("the folder behind the link is not there");
@@ -373,27 +374,27 @@ mod tests {
     #[test]
     fn an_add_that_was_cut_off_before_any_group_knew_the_node_goes_on_with_it() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let folder = dir.path().join("cluster");
+        let directory = dir.path().join("cluster");
         let founder = "127.0.0.1:1".parse().expect("it is an address");
-        ClusterDir::open_or_create(&folder, &[founder]).expect("it is new");
-        let authority = ClusterCa::load(&folder).expect("it was made");
+        ClusterDir::open_or_create(&directory, &[founder]).expect("it is new");
+        let authority = ClusterCa::load(&directory).expect("it was made");
         let [host, other] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
         let members = |index: u64| {
             let status = json!({ "members": { "index": index, "voters": [{ "node": 1 }] } });
             [Membership::newest([&status]).expect("it has members")]
         };
         let first = attempt(&host, &members(7));
-        let newcomer = Newcomer::new(NodeId(4), &folder);
-        assert_eq!(newcomer.begun_by(&first), None);
-        let made = newcomer.make(&authority, &config(), &folder, &host, &first);
+        let newcomer = Newcomer::new(NodeId(4), &directory);
+        assert_eq!(newcomer.resumable_disk(&first), None);
+        let made = newcomer.make(&authority, &config(), &directory, &host, &first);
         let disk = made.expect("nothing is in its way");
-        let begun = |host, index| newcomer.begun_by(&attempt(host, &members(index)));
-        assert_eq!(begun(&host, 7), Some(disk));
-        assert_eq!(begun(&other, 7), None, "another command makes it");
+        let marker = |host, index| newcomer.resumable_disk(&attempt(host, &members(index)));
+        assert_eq!(marker(&host, 7), Some(disk));
+        assert_eq!(marker(&other, 7), None, "another command makes it");
         // The node may have been added, voted on another machine, and been removed.
-        assert_eq!(begun(&host, 9), None);
+        assert_eq!(marker(&host, 9), None);
         settled(&newcomer.config, NodeId(4));
-        assert_eq!(begun(&host, 7), None);
+        assert_eq!(marker(&host, 7), None);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! An operator's connection to a cluster: from any node's configuration and the operator's certificate, or from the folder of a
-//! service's `ClusterDir`.
+//! Connects an operator to a cluster, using either a node's configuration and the operator
+//! certificate, or the directory of a service's `ClusterDir`.
 
 use super::membership::ask;
 use crate::{
@@ -12,42 +12,42 @@ use consensus_core::{GroupId, NodeId};
 use net_quic::{Client, ClusterDir, HostAddress, Limits};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-/// Questions to name servers that do not answer are left alone after this. Nothing can end them, and dropping the runtime would wait
-/// for them, before the result is shown.
-const LEFT_AFTER: Duration = Duration::from_millis(100);
+/// Timeout for shutting down the runtime. DNS lookups cannot be cancelled, and dropping the runtime
+/// would wait for them before the result is printed.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A client of the nodes that a command is for, with the operator's certificate. Call it inside a runtime.
+/// An operator's client for these nodes. Must be called inside a runtime.
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
 pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
     match (nodes.reach(), &nodes.service.cluster) {
         (Some(reach), _) => client(&reach),
-        (None, Some(folder)) => service(folder, &nodes.service.at),
-        (None, None) => Err(refusal("name a node's configuration, with --config")),
+        (None, Some(directory)) => service(directory, &nodes.service.at),
+        (None, None) => Err(refusal("pass a node's configuration file with --config")),
     }
 }
 
-/// The same for a service, whose `ClusterDir` is in `folder`.
+/// Like [`client_to`], for a service whose `ClusterDir` is in `directory`.
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
-pub(super) fn service(folder: &Path, at: &[NodeAt]) -> anyhow::Result<Client> {
-    // A `ClusterDir` makes the folder that is not there, and with it another cluster.
-    let authority = folder.join("ca.pem");
+pub(super) fn service(directory: &Path, at: &[NodeAt]) -> anyhow::Result<Client> {
+    // Check first: `ClusterDir` would create a missing directory, and a new cluster in it.
+    let authority = directory.join("ca.pem");
     let is_there = authority.try_exists().map_err(|error| {
-        // It belongs to the user that runs the service, and others may not look into it.
+        // The directory belongs to the service's user, and others may lack access.
         refusal(format!("cannot read {}: {error}", authority.display()))
     })?;
     if !is_there {
         return Err(refusal(format!(
-            "{} holds no cluster: name the folder that the service gives its `ClusterDir`, or a copy of its ca.pem, \
+            "{} holds no cluster: give the directory of the service's `ClusterDir`, or a copy of its ca.pem, \
              operator.pem and operator.key",
-            folder.display()
+            directory.display()
         )));
     }
-    // Hosts may have names, which it does not take.
-    let cluster = ClusterDir::open_or_create(folder, &[]).map_err(refused)?;
+    // Set the addresses afterwards, because `open_or_create` does not accept host names.
+    let cluster = ClusterDir::open_or_create(directory, &[]).map_err(refused)?;
     let client = cluster.operator().map_err(refused)?;
     for (node, host) in numbered(at) {
         client.set_host(node, host);
@@ -55,7 +55,7 @@ pub(super) fn service(folder: &Path, at: &[NodeAt]) -> anyhow::Result<Client> {
     Ok(client)
 }
 
-/// The nodes of a service by their numbers. Founders have them in their order.
+/// A service's nodes by ID. Initial members are numbered in list order.
 fn numbered(at: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
     let mut founders = (1..).map(NodeId);
     let hosts = at.iter().filter_map(|place| {
@@ -74,7 +74,7 @@ pub(super) fn client(reach: &Reach) -> anyhow::Result<Client> {
     client_of(reach, &config, config.hosts())
 }
 
-/// The same for nodes that the configuration does not name, or elsewhere.
+/// Like [`client`], with other addresses than those in the configuration.
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
@@ -84,13 +84,13 @@ pub(super) fn client_of(
     hosts: BTreeMap<NodeId, HostAddress>,
 ) -> anyhow::Result<Client> {
     let beside = config.identity.authority.parent().unwrap_or(Path::new(""));
-    let folder = reach.operator.as_deref().unwrap_or(beside);
-    let identity = config.identity.operator(folder);
+    let directory = reach.operator.as_deref().unwrap_or(beside);
+    let identity = config.identity.operator(directory);
     let client = Client::connect_to(hosts, &identity.map_err(refused)?, Limits::default(), None);
     client.map_err(refused)
 }
 
-/// The group that a command is for.
+/// The group that a command applies to.
 ///
 /// # Errors
 /// A refusal when the nodes do not have it, or have several and none is named.
@@ -108,7 +108,7 @@ pub(super) fn group(config: &Config, named: Option<u32>) -> anyhow::Result<Group
     }
 }
 
-/// The same for the nodes of a service, which may have any groups.
+/// Like [`group`], for a service's nodes, which may have any groups.
 ///
 /// # Errors
 /// A refusal when they have several and none is named.
@@ -120,7 +120,7 @@ pub(super) async fn service_group(client: &Client, named: Option<u32>) -> anyhow
         let Ok(status) = ask(client, node).await else {
             continue;
         };
-        // Only a host without group 0, which is meant where none is named, shows its groups.
+        // Only a host without the default group 0 lists its groups.
         let groups = status["groups"].as_array();
         return match groups.is_some_and(|groups| !groups.is_empty()) {
             true => Err(refusal(
@@ -129,11 +129,11 @@ pub(super) async fn service_group(client: &Client, named: Option<u32>) -> anyhow
             false => Ok(GroupId::default()),
         };
     }
-    // What is asked of the group says why no node answers.
+    // The command's own request will report why no node responds.
     Ok(GroupId::default())
 }
 
-/// Runs an operator's command that a signal ends in good order: it drops the command.
+/// Runs an operator command, and cancels it on a signal by dropping its future.
 pub(super) fn run_stoppable(
     command: impl Future<Output = anyhow::Result<u8>>,
 ) -> anyhow::Result<u8> {
@@ -145,7 +145,7 @@ pub(crate) fn run<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build()?;
     let done = runtime.block_on(boxed(command));
-    runtime.shutdown_timeout(LEFT_AFTER);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     done
 }
 
@@ -175,7 +175,7 @@ mod tests {
         let ended = Arc::clone(&has_ended);
         let done = run(async {
             let (begins, begun) = oneshot::channel();
-            // As tokio resolves a name.
+            // This is how tokio resolves a name.
             drop(spawn_blocking(move || {
                 let _ = begins.send(());
                 let _ = question.recv_timeout(Duration::from_secs(20));

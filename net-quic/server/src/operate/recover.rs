@@ -44,7 +44,7 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
     };
     R::each(&mut attempt);
     let (name, founded) = attempt.result.ok_or_else(|| {
-        refusal("these folders are of no protocol that keeps a replicated log and is known here")
+        refusal("these directories do not belong to any known protocol with a replicated log")
     })?;
     if let Err(error) = &founded
         && let Some(RecoveryError::Stopped) = error.downcast_ref()
@@ -213,7 +213,7 @@ fn report_damage(read: &Read, founds: bool) -> anyhow::Result<()> {
             Ok(())
         }
         None if best.is_none() && !read.damage.is_empty() => Err(refusal(format!(
-            "none of these folders has a whole state: found a new cluster on a backup, with `{program} restore`",
+            "none of these directories has an intact state: create a new cluster from a backup, with `{program} restore`",
         ))),
         None => Ok(()),
     }
@@ -235,7 +235,7 @@ fn report_and_recover(
             other.dir().display()
         )));
     }
-    let best = Survivor::best(survivors).ok_or_else(|| refusal("no data folder was named"))?;
+    let best = Survivor::best(survivors).ok_or_else(|| refusal("no data directory was given"))?;
     for survivor in survivors {
         crate::output::showln!("{survivor}");
     }
@@ -252,24 +252,24 @@ fn report_and_recover(
          nothing here can tell how many",
         best.last()
     );
-    let folders = survivors.iter();
-    let folders = folders.map(|survivor| (survivor.node(), survivor.is_damaged()));
-    if let Some(advice) = start_instead(folders) {
+    let directories = survivors.iter();
+    let directories = directories.map(|survivor| (survivor.node(), survivor.is_damaged()));
+    if let Some(advice) = start_instead(directories) {
         crate::output::showln!("{advice}");
     }
     match &flags.into {
         None => Ok(None),
         Some(_) if !flags.accept_loss => Err(refusal(
-            "nothing was written: add --accept-loss to found a new cluster without what may be lost",
+            "nothing was written: add --accept-loss to create a new cluster without the entries that may be lost",
         )),
         Some(into) => found(into, best).map(Some),
     }
 }
 
-/// The advice to restart the nodes instead, if that may work. `folders` gives each directory's node
+/// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node
 /// and whether it is corrupt.
-fn start_instead(folders: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
-    let (damaged, whole): (Vec<_>, Vec<_>) = folders.partition(|(_, is_damaged)| *is_damaged);
+fn start_instead(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
+    let (damaged, whole): (Vec<_>, Vec<_>) = directories.partition(|(_, is_damaged)| *is_damaged);
     // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
     let nodes: BTreeSet<_> = whole.into_iter().map(|(node, _)| node).collect();
     let these = match damaged.is_empty() {
@@ -279,8 +279,8 @@ fn start_instead(folders: impl Iterator<Item = (NodeId, bool)>) -> Option<String
     // The advice is conditional, because a removed node's directory and an old copy are intact too.
     (nodes.len() > 1).then(|| {
         format!(
-            "if {these} {} nodes are most of today's members, and have their newest folders, start them instead: then \
-             nothing is lost",
+            "if {these} {} nodes are a majority of the current members, and these are their latest \
+             directories, start them instead: then nothing is lost",
             nodes.len()
         )
     })
@@ -292,10 +292,10 @@ mod tests {
 
     /// A directory that `--rejoin` moved aside lacks later votes, and must not be started.
     #[test]
-    fn two_folders_of_one_node_are_no_majority() {
-        let advice = |folders: &[(u16, bool)]| {
-            let folders = folders.iter();
-            start_instead(folders.map(|(node, is_damaged)| (NodeId(*node), *is_damaged)))
+    fn two_directories_of_one_node_are_no_majority() {
+        let advice = |directories: &[(u16, bool)]| {
+            let directories = directories.iter();
+            start_instead(directories.map(|(node, is_damaged)| (NodeId(*node), *is_damaged)))
         };
         assert_eq!(advice(&[(3, false), (3, false)]), None);
         assert_eq!(advice(&[(1, false), (3, true)]), None);
@@ -307,11 +307,11 @@ mod tests {
 
     /// That advice is for starting a node, and is dangerous while the quorum is lost.
     #[test]
-    fn no_folder_comes_with_the_advice_to_format_it_or_to_rejoin() {
+    fn no_directory_comes_with_the_advice_to_format_it_or_to_rejoin() {
         let said = |error: OpenError| unread(error.into()).to_string();
         let dir = std::env::temp_dir().join("xtask-no-such-folder");
         let slip = said(OpenError::NotFormatted { dir });
-        assert!(slip.starts_with("there is no folder"), "{slip}");
+        assert!(slip.starts_with("there is no directory"), "{slip}");
         let dir = std::env::temp_dir();
         assert!(said(OpenError::NotFormatted { dir }).ends_with("holds no log"));
         let lost = said(OpenError::MissingSegment {

@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::task::JoinSet;
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A participant's in-doubt transactions, each with the nodes that know or can decide its outcome.
 type Listed = Result<Vec<(Transaction, Vec<NodeId>)>, CallError>;
@@ -42,7 +42,7 @@ pub(crate) fn transactions(flags: &TransactionsFlags) -> anyhow::Result<u8> {
 async fn list(client: &Client) -> BTreeMap<NodeId, Listed> {
     let mut asked = JoinSet::new();
     for node in client.nodes() {
-        let transactions = client.transactions(node).with_timeout(ANSWERED_WITHIN);
+        let transactions = client.transactions(node).with_timeout(REQUEST_TIMEOUT);
         asked.spawn(async move { (node, transactions.in_doubt(node).await) });
     }
     asked.join_all().await.into_iter().collect()
@@ -53,19 +53,19 @@ fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(["node", "transaction", "ended by"]);
-    let mut is_well = true;
+    let mut is_healthy = true;
     for (node, listed) in found {
         let listed = match listed {
             Ok(listed) => listed,
             Err(error) => {
                 crate::output::eshowln!("problem: node {node}: {error}");
-                is_well = false;
+                is_healthy = false;
                 all.insert(node.to_string(), Value::Null);
                 continue;
             }
         };
         for (transaction, deciders) in listed {
-            is_well &= !deciders.is_empty();
+            is_healthy &= !deciders.is_empty();
             table.add_row([
                 node.to_string(),
                 transaction.to_string(),
@@ -89,7 +89,7 @@ fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
     } else {
         crate::output::showln!("{table}");
     }
-    Ok(if is_well { DONE } else { FAILED })
+    Ok(if is_healthy { DONE } else { FAILED })
 }
 
 /// A node's name in messages.
@@ -131,7 +131,7 @@ async fn settle(
         outcome,
     } = *settlement;
     let transactions = client.transactions(transaction.coordinator);
-    let transactions = transactions.with_timeout(ANSWERED_WITHIN);
+    let transactions = transactions.with_timeout(REQUEST_TIMEOUT);
     let listed = deciders(&transactions, node, transaction).await;
     // Check first, because the node would accept the decision and silently ignore it.
     let Some(waits_for) = listed.map_err(refused)? else {
@@ -141,8 +141,8 @@ async fn settle(
     };
     // Ask the coordinator: it may be reachable from here although the participant is cut off from
     // it.
-    let told = transactions.outcome(transaction).await;
-    if let Some(why) = objection(settlement, &told, &waits_for, is_coordinator_lost) {
+    let response = transactions.outcome(transaction).await;
+    if let Some(why) = objection(settlement, &response, &waits_for, is_coordinator_lost) {
         return Err(refusal(why));
     }
     let settled = transactions.settle(node, transaction, outcome).await;
@@ -152,8 +152,8 @@ async fn settle(
         && !deciders.is_empty()
     {
         return Err(refusal(format!(
-            "node {node} is still in doubt about {transaction}: three-phase commit takes no decision from an operator, and goes \
-             on when the nodes for which it waits are back"
+            "node {node} is still in doubt about {transaction}: three-phase commit does not accept \
+             an operator's decision, and goes on when the nodes that it is waiting for return"
         )));
     }
     crate::output::showln!(
@@ -166,16 +166,16 @@ async fn settle(
     Ok(DONE)
 }
 
-/// The reason not to settle, if any, given the coordinator's response `told`. `deciders` are the
+/// The reason not to settle, if any, given the coordinator's response `response`. `deciders` are the
 /// nodes that the participant is waiting for.
 fn objection(
     settlement: &Settlement,
-    told: &Result<Option<Outcome>, CallError>,
+    response: &Result<Option<Outcome>, CallError>,
     deciders: &[NodeId],
     is_coordinator_lost: bool,
 ) -> Option<String> {
     let transaction = settlement.transaction;
-    match told {
+    match response {
         Ok(Some(known)) => {
             (*known != settlement.outcome).then(|| contradicted(transaction, *known))
         }
@@ -191,7 +191,7 @@ fn contradicted(transaction: Transaction, known: Outcome) -> String {
         Outcome::Abort => ("aborted", "abort"),
     };
     format!(
-        "{} has {known} {transaction}, which counts at every participant: to settle it, write \
+        "{} has {known} {transaction}, which binds every participant: to settle it, write \
          --settle {transaction}={word}",
         called(transaction.coordinator)
     )
@@ -201,8 +201,8 @@ fn contradicted(transaction: Transaction, known: Outcome) -> String {
 /// its presumed outcome, which may differ.
 fn forgotten(transaction: Transaction) -> String {
     format!(
-        "{} has no record of {transaction}, and ends it as soon as the participant reaches it: check the network between \
-         them, and wait. If that is in vain, compare the databases, and add --coordinator-lost",
+        "{} has no record of {transaction}, and resolves it as soon as the participant reaches it: check the network between \
+         them, and wait. If that fails, compare the databases, and add --coordinator-lost",
         called(transaction.coordinator)
     )
 }
@@ -221,7 +221,7 @@ fn unknown(transaction: Transaction, error: &CallError) -> String {
     };
     format!(
         "{transaction} may end differently ({why}): start {missing}, or correct {address} in --at, and wait. Only if the \
-         coordinator is lost for good, compare the databases, and add --coordinator-lost"
+         coordinator is permanently lost, compare the databases, and add --coordinator-lost"
     )
 }
 

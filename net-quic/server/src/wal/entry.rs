@@ -51,11 +51,11 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
             Ok(DONE)
         }
         None if !search.is_log => Err(refusal(format!(
-            "{dir} is no replicated log of an algorithm that is known here"
+            "{dir} is not the replicated log of a known algorithm"
         ))),
         None => Err(refusal(format!(
-            "{dir} has no entry {index}: it is in a snapshot already, a later leader has removed it, or it has never \
-             come here"
+            "{dir} has no entry {index}: it was compacted into a snapshot, removed by a later \
+             leader, or never received"
         ))),
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
 pub(crate) fn unread(error: OpenError) -> anyhow::Error {
     match error {
         OpenError::NotFormatted { dir } if !dir.exists() => {
-            refusal(format!("there is no folder {}", dir.display()))
+            refusal(format!("there is no directory {}", dir.display()))
         }
         OpenError::NotFormatted { dir } => refusal(format!("{} holds no log", dir.display())),
         error => refused(error),

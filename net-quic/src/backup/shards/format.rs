@@ -59,7 +59,7 @@ impl Writer {
     }
 
     fn frame(&mut self, body: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(body.len()).expect("a page was one answer");
+        let length = u32::try_from(body.len()).expect("a page fits into one response");
         let mut frame = [&length.to_le_bytes(), body].concat();
         self.0.update(&frame);
         let check = check(&self.0);
@@ -181,7 +181,7 @@ pub(super) fn failed(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::target::tests::Folder;
+    use crate::backup::target::tests::TestDirectory;
 
     /// A file written by release 0.1.1. Every later release must be able to read it.
     const VERSION_1: &[u8] = b"CSHARDBK\x01\0\0\0\x14\0\0\0\x07\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x03\0\0\0\xbc\xa5\x5f\x93\x04Su\xcd\
@@ -194,8 +194,11 @@ mod tests {
         ]
     }
 
-    fn read(folder: &Folder, bytes: &[u8]) -> Result<(ClusterId, u32, Vec<Page>), SnapshotError> {
-        let path = folder.0.join("shards.backup");
+    fn read(
+        directory: &TestDirectory,
+        bytes: &[u8],
+    ) -> Result<(ClusterId, u32, Vec<Page>), SnapshotError> {
+        let path = directory.0.join("shards.backup");
         std::fs::write(&path, bytes).expect("there is room");
         let file = File::open(&path).expect("it was written");
         let (mut reader, cluster, shards) = Reader::begin(file, &path)?;
@@ -209,15 +212,15 @@ mod tests {
         bytes.extend(writer.page(&page()));
         bytes.extend(writer.end());
         assert_eq!(bytes, VERSION_1);
-        let found = read(&Folder::new("shards-1"), VERSION_1);
+        let found = read(&TestDirectory::new("shards-1"), VERSION_1);
         assert_eq!(found, Ok((ClusterId(7), 3, vec![page()])));
     }
 
     #[test]
     fn any_byte_that_is_changed_missing_or_added_is_damage() {
-        let folder = Folder::new("shards-damaged");
+        let directory = TestDirectory::new("shards-damaged");
         let is_damaged =
-            |bytes: &[u8]| matches!(read(&folder, bytes), Err(SnapshotError::Damaged { .. }));
+            |bytes: &[u8]| matches!(read(&directory, bytes), Err(SnapshotError::Damaged { .. }));
         for at in 0..VERSION_1.len() {
             let mut bytes = VERSION_1.to_vec();
             bytes[at] ^= 0x80;

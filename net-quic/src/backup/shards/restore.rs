@@ -33,12 +33,13 @@ pub enum RestoreError {
     NotBegun(#[from] BackupError),
     /// Nothing was written: the store already has keys.
     #[error(
-        "nothing was restored: this store has keys already; found a new cluster for the backup"
+        "nothing was restored: this store has keys already; bootstrap a new cluster for the backup"
     )]
     NotEmpty,
     /// The store holds part of the backup, which may include partial transactions.
     #[error(
-        "the restore has ended after {keys} keys ({reason}): this store must not be used; found another cluster, and restore again"
+        "the restore failed after {keys} keys ({reason}): this store must not be used; bootstrap \
+         another cluster and restore again"
     )]
     Incomplete {
         /// The number of keys with a value that are known to be written.
@@ -105,13 +106,13 @@ impl ShardLoader<'_> {
             .call(encode(&Operation::Transact { steps }))
             .await;
         let answer = answer.map_err(|error| match error.is_unknown() {
-            true => "no answer in time".to_owned(),
+            true => "no response in time".to_owned(),
             false => error.to_string(),
         })?;
         match Outcome::decode(answer) {
             Ok(Outcome::Committed { .. }) => {}
             Ok(Outcome::Refused { reason }) => return Err(reason.escape_ascii().to_string()),
-            _ => return Err("an answer that makes no sense".to_owned()),
+            _ => return Err("an unexpected response".to_owned()),
         }
         self.keys += keys;
         (self.progress)(self.keys);

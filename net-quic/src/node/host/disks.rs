@@ -1,24 +1,25 @@
-//! The disks of the other nodes, as a host and its groups know them.
+//! Records the disk with which each peer bootstrapped each of a host's groups.
 //!
-//! The log of a group names no disk for a founder. A node whose disk is lost may connect with an empty one, which would pass for
-//! the founder's in each group that has not readmitted it, and has forgotten that one's promises. So each group knows with which
-//! disks it was founded:
+//! A group's log lists its initial members without disk IDs. A node that has lost its disk may
+//! connect with a blank one, which has forgotten all promises. Every group that has not readmitted
+//! the node would mistake that disk for the initial member's. The host therefore records:
 //!
-//! | in the data folder | says of each other node |
+//! | file in the data directory | disk ID of each peer |
 //! |---|---|
-//! | `groups/met/founding` | the disk with which this host met it first |
-//! | `groups/7/founding` | the one with which it founded group 7, where that may be another |
-//! | `groups/met/7/founding` | the same, of a founder that was away then and has come back |
+//! | `groups/met/founding` | the first with which the peer connected to this host |
+//! | `groups/7/founding` | the one with which it bootstrapped group 7, if that may differ |
+//! | `groups/met/7/founding` | the same, for a peer that was offline then and has returned |
 //!
-//! A founder may have lost its disk before the group was founded. If it is away then, any disk may be the founder's: it is the one
-//! with which the node is connected next. That is kept in a file of its own, as a removal of the replica may write the group's at any
-//! time. What a folder says that was written without `met` does not count either.
+//! A peer may have replaced its disk before a group is bootstrapped. If it is offline at bootstrap,
+//! its disk for that group is unknown until it next connects. That disk is recorded in a separate
+//! file, because removing the replica may overwrite the group's file at any time. First disks are
+//! read only from `met`, never from `groups/founding`.
 //!
-//! The first group's folder is that of the node, and the disks that it names were the founders'.
+//! Group 0 uses the `founding` file of the data directory itself.
 
 use crate::{
     Endpoint,
-    node::{StartError, folder::Folder, founding::write},
+    node::{StartError, directory::DataDirectory, founding::write},
 };
 use consensus_core::{DiskId, GroupId, NodeId, sorted::SortedMap, storage::founding::Founding};
 use std::collections::BTreeSet;
@@ -29,21 +30,21 @@ use std::{
 
 type Disks = BTreeMap<NodeId, DiskId>;
 
-/// Says with which disk a node is connected.
-pub(in crate::node) type DiskOf = Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>;
+/// Looks up the disk ID with which a node is connected.
+pub(in crate::node) type DiskLookup = Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>;
 
-/// Stands for the disk of a founder that was away.
+/// Placeholder for the disk of an initial member that was offline at bootstrap.
 const UNKNOWN: DiskId = DiskId(0);
 
-/// The disks that a host has met.
+/// The disk IDs that a host has seen for its peers.
 #[derive(Default)]
-pub(in crate::node) struct DisksMet {
-    /// Where they are kept; none when nothing is.
-    folder: Option<Folder>,
+pub(in crate::node) struct PeerDisks {
+    /// The directory `groups/met`. `None` on an in-memory host.
+    directory: Option<DataDirectory>,
     state: RwLock<State>,
-    /// Those that an operator has named. They count for nodes that this one has not met yet.
+    /// Disk IDs that the operator has named. They take precedence for peers not seen yet.
     named: Disks,
-    /// Held by who writes to the folder.
+    /// Serializes writes to the directory.
     writing: Mutex<()>,
     /// The arguments of [`keep`](Self::keep) whose last write failed.
     unsaved: Mutex<BTreeSet<Option<GroupId>>>,
@@ -52,53 +53,55 @@ pub(in crate::node) struct DisksMet {
 #[derive(Default)]
 struct State {
     first: Disks,
-    /// Those with which each group was founded, where they may not be the first.
+    /// For each group, the bootstrap disks that may differ from those in `first`.
     founding: SortedMap<GroupId, Disks>,
 }
 
-/// Takes a founder that was away for the one that is connected now. Whether there is one.
-fn settle(founding: &mut Disks, connected: impl Fn(NodeId) -> Option<DiskId>) -> bool {
-    let mut is_news = false;
+/// Replaces each [`UNKNOWN`] with the disk of that node's current connection. Returns whether any
+/// was replaced.
+fn resolve_unknown(founding: &mut Disks, connected: impl Fn(NodeId) -> Option<DiskId>) -> bool {
+    let mut has_changed = false;
     for (node, disk) in founding {
         if *disk == UNKNOWN
             && let Some(now) = connected(*node)
         {
             *disk = now;
-            is_news = true;
+            has_changed = true;
         }
     }
-    is_news
+    has_changed
 }
 
-impl DisksMet {
-    /// Reads them from the folder of `groups`.
+impl PeerDisks {
+    /// Loads the recorded disks from the directory `groups`.
     ///
     /// # Errors
-    /// When they cannot be read.
-    pub(super) fn read(groups: &Folder) -> Result<Self, StartError> {
-        let folder = groups.met();
-        let founding = Founding::read(&*folder.files, &folder.dir)?;
+    /// If a file cannot be read.
+    pub(super) fn read(groups: &DataDirectory) -> Result<Self, StartError> {
+        let directory = groups.met();
+        let founding = Founding::read(&*directory.files, &directory.dir)?;
         let first = founding.unwrap_or_default().disks;
-        let founding = folder.by_group()?.into_iter();
-        let founding = founding.map(|(group, said)| (group, said.disks)).collect();
+        let founding = directory.by_group()?.into_iter();
+        let founding = founding.map(|(group, file)| (group, file.disks)).collect();
         Ok(Self {
-            folder: Some(folder),
+            directory: Some(directory),
             state: RwLock::new(State { first, founding }),
             ..Self::default()
         })
     }
 
-    /// Takes in the disks that an operator has named.
+    /// Sets the disk IDs that the operator has named.
     pub(super) fn name(&mut self, disks: &Disks) {
         self.named.clone_from(disks);
     }
 
-    /// Takes in the newest disks, each time that a node is connected. Waits for the disk when one is new.
+    /// Records the peers' current disks. Called on every new connection, and blocks on the disk if
+    /// anything is new.
     pub(in crate::node) fn learn(&self, met: &Disks, connected: impl Fn(NodeId) -> Option<DiskId>) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let mut settled = Vec::new();
         for (group, founding) in &mut state.founding {
-            if settle(founding, &connected) {
+            if resolve_unknown(founding, &connected) {
                 settled.push(*group);
             }
         }
@@ -107,10 +110,10 @@ impl DisksMet {
             let first = *self.named.get(node).unwrap_or(disk);
             state.first.entry(*node).or_insert(first);
         }
-        let is_news = state.first.len() > before;
+        let has_changed = state.first.len() > before;
         drop(state);
         let mut to_save = self.unsaved().clone();
-        to_save.extend(is_news.then_some(None));
+        to_save.extend(has_changed.then_some(None));
         to_save.extend(settled.into_iter().map(Some));
         to_save.into_iter().for_each(|group| self.keep(group));
     }
@@ -124,9 +127,9 @@ impl DisksMet {
         !self.unsaved().is_empty()
     }
 
-    /// Follows the connections of a host that keeps nothing.
+    /// Spawns a task that tracks the connections of an in-memory host.
     pub(super) fn learn_from(self: Arc<Self>, endpoint: &Endpoint) {
-        let (mut met, connected) = (endpoint.disks_met(), endpoint.connected_later());
+        let (mut met, connected) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
         endpoint.spawn(async move {
             while met.changed().await.is_ok() {
                 let disks = met.borrow_and_update().clone();
@@ -135,11 +138,12 @@ impl DisksMet {
         });
     }
 
-    /// Writes down with which disks a group was founded; without one, those that were met first. Waits for the disk.
+    /// Persists the bootstrap disks of `group`, or with `None` each peer's first disk. Blocks on
+    /// the disk.
     pub(super) fn keep(&self, group: Option<GroupId>) {
-        let Some(met) = &self.folder else { return };
+        let Some(met) = &self.directory else { return };
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        // Read now: what is written last must be the newest.
+        // Read the state under the write mutex, so that the last write has the newest state.
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let disks = match group {
             Some(group) => state.founding.get(&group).cloned().unwrap_or_default(),
@@ -153,9 +157,9 @@ impl DisksMet {
             let Some(group) = group else {
                 return write(&founding, met);
             };
-            let folder = met.numbered(group);
-            folder.make()?;
-            write(&founding, &folder)
+            let directory = met.numbered(group);
+            directory.make()?;
+            write(&founding, &directory)
         };
         match attempt() {
             Ok(()) => drop(self.unsaved().remove(&group)),
@@ -166,7 +170,8 @@ impl DisksMet {
         }
     }
 
-    /// The disks with which `founders` found a group now, where those may not be the first.
+    /// The disks to record for a group that `founders` bootstrap now. Omits peers whose disk is
+    /// their first.
     pub(super) fn founding(
         &self,
         founders: impl Iterator<Item = NodeId>,
@@ -175,8 +180,9 @@ impl DisksMet {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let named = founders.filter_map(|node| {
             let first = state.first.get(&node).copied();
-            // Kept with the group: once the first group has been started, the host does not read it from its folder any more.
-            // A blank disk may be connected already.
+            // A named disk takes precedence, because a blank one may already be connected. It is
+            // stored with the group, because the host stops reading named disks once group 0 has
+            // been started.
             let now = self.named.get(&node).copied();
             let now = now.or_else(|| connected(node)).or(first.and(Some(UNKNOWN)));
             Some((node, now.filter(|_| now != first)?))
@@ -184,8 +190,9 @@ impl DisksMet {
         named.collect()
     }
 
-    /// Takes in what [`founding`](Self::founding) said when the group was founded. True when more is known now, which
-    /// [`keep`](Self::keep) has to write down.
+    /// Registers the disks that [`founding`](Self::founding) returned at the group's bootstrap.
+    /// Returns true if an unknown disk has just been resolved, which the caller must persist with
+    /// [`keep`](Self::keep).
     pub(super) fn follow(
         &self,
         group: GroupId,
@@ -193,16 +200,16 @@ impl DisksMet {
         connected: impl Fn(NodeId) -> Option<DiskId>,
     ) -> bool {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        // What an earlier replica has learned goes on.
+        // Disks that were resolved earlier stay resolved.
         let before = state.founding.remove(&group).unwrap_or_default();
-        settle(&mut founding, |node| before.get(&node).copied());
-        // Under the lock: a node that connects later is learned later.
-        let is_news = settle(&mut founding, connected);
+        resolve_unknown(&mut founding, |node| before.get(&node).copied());
+        // Under the lock, so that `learn` handles any node that connects later.
+        let has_changed = resolve_unknown(&mut founding, connected);
         state.founding.insert(group, founding);
-        is_news
+        has_changed
     }
 
-    /// The disk with which `node` founded a group; none while any may be.
+    /// The disk with which `node` bootstrapped `group`. `None` while it is unknown.
     pub(super) fn founder(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let named = state.founding.get(&group);
@@ -213,12 +220,12 @@ impl DisksMet {
     }
 }
 
-/// What one group knows of the disks of its other members.
+/// One group's view of its peers' disks.
 pub(super) struct MemberDisks {
     pub(super) group: GroupId,
-    /// The disk with which a node was connected last.
-    pub(super) connected: DiskOf,
-    pub(super) met: Arc<DisksMet>,
+    /// The disk with which a node was last connected.
+    pub(super) connected: DiskLookup,
+    pub(super) met: Arc<PeerDisks>,
 }
 
 impl MemberDisks {
@@ -238,34 +245,35 @@ mod tests {
     const OLD: Option<DiskId> = Some(DiskId(7));
     const NEW: Option<DiskId> = Some(DiskId(8));
 
-    /// A folder of groups that is not there yet.
-    fn folder(name: &str) -> Folder {
+    /// A `groups` directory that does not exist yet.
+    fn directory(name: &str) -> DataDirectory {
         let dir = format!("disks-met-{name}-{}", std::process::id());
         let dir = std::env::temp_dir().join(dir);
         let _ = fs::remove_dir_all(&dir);
         let files = Arc::new(RealFileSystem);
-        Folder { files, dir }
+        DataDirectory { files, dir }
     }
 
-    fn read(groups: &Folder) -> Arc<DisksMet> {
-        Arc::new(DisksMet::read(groups).unwrap())
+    fn read(groups: &DataDirectory) -> Arc<PeerDisks> {
+        Arc::new(PeerDisks::read(groups).unwrap())
     }
 
-    /// Node 3 is connected.
-    fn meet(met: &DisksMet, disk: Option<DiskId>) {
+    /// Connects node 3 with `disk`.
+    fn meet(met: &PeerDisks, disk: Option<DiskId>) {
         met.learn(
             &disk.map(|disk| (THREE, disk)).into_iter().collect(),
             |_| disk,
         );
     }
 
-    fn found(met: &DisksMet, group: u32, connected: Option<DiskId>) {
+    fn found(met: &PeerDisks, group: u32, connected: Option<DiskId>) {
         let founding = met.founding([THREE].into_iter(), |_| connected);
         met.follow(GroupId(group), founding, |_| connected);
     }
 
-    /// Whether a group takes node 3 with its old disk for the founder, and with its new one.
-    fn takes(met: &Arc<DisksMet>, group: u32) -> [bool; 2] {
+    /// Whether the group accepts node 3 as the initial member with its old disk, and with its new
+    /// one.
+    fn takes(met: &Arc<PeerDisks>, group: u32) -> [bool; 2] {
         [OLD, NEW].map(|now| {
             let disks = MemberDisks {
                 group: GroupId(group),
@@ -277,8 +285,8 @@ mod tests {
     }
 
     #[test]
-    fn a_group_knows_the_disks_with_which_it_was_founded() {
-        let met = Arc::new(DisksMet::default());
+    fn a_group_knows_its_bootstrap_disks() {
+        let met = Arc::new(PeerDisks::default());
         found(&met, 1, None);
         assert_eq!(takes(&met, 1), [true, true], "they have not met");
         meet(&met, OLD);
@@ -290,8 +298,8 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_was_never_met_has_the_disk_that_an_operator_has_named() {
-        let mut met = DisksMet::default();
+    fn a_member_never_seen_has_the_disk_that_the_operator_named() {
+        let mut met = PeerDisks::default();
         met.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
         let met = Arc::new(met);
         found(&met, 1, None);
@@ -302,35 +310,35 @@ mod tests {
         assert_eq!(taken, [[true, false]; 2]);
     }
 
-    /// Hosts read what an operator has named only until they have started the first group.
+    /// A host reads the named disks only until it has started group 0.
     #[test]
     fn a_group_keeps_the_disk_that_an_operator_has_named() {
-        let mut met = DisksMet::default();
+        let mut met = PeerDisks::default();
         met.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
         let kept = met.founding([THREE].into_iter(), |_| None);
-        let restarted = Arc::new(DisksMet::default());
+        let restarted = Arc::new(PeerDisks::default());
         restarted.follow(GroupId(1), kept, |_| None);
         meet(&restarted, NEW);
         assert_eq!(takes(&restarted, 1), [true, false]);
     }
 
-    /// Its disk may have been replaced meanwhile.
+    /// The disk may have been replaced while the node was offline.
     #[test]
-    fn a_founder_that_was_away_has_the_disk_with_which_it_comes_back() {
+    fn a_member_offline_at_bootstrap_has_the_disk_with_which_it_returns() {
         for back in [OLD, NEW] {
-            let groups = folder("back");
+            let groups = directory("back");
             let met = read(&groups);
             meet(&met, OLD);
             found(&met, 1, None);
             assert_eq!(takes(&met, 1), [true, true]);
-            // Another node is connected.
+            // A different node connects.
             met.learn(&[(THREE, DiskId(7))].into(), |_| None);
             assert_eq!(takes(&met, 1), [true, true]);
             meet(&met, back);
             // After a restart of the replica, and of the host.
             for met in [Arc::clone(&met), read(&groups)] {
                 meet(&met, NEW);
-                // As the group's folder says.
+                // The group's own file still has the placeholder.
                 met.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| NEW);
                 assert_eq!(takes(&met, 1), [back == OLD, back == NEW]);
             }
@@ -339,9 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_is_back_before_its_group_starts_is_kept_too() {
-        let groups = folder("start");
-        let starts = |met: &DisksMet, connected: Option<DiskId>| {
+    fn the_disk_of_a_member_that_returns_before_the_group_starts_is_recorded() {
+        let groups = directory("start");
+        let starts = |met: &PeerDisks, connected: Option<DiskId>| {
             met.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| connected)
         };
         let met = read(&groups);

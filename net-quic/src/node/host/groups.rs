@@ -1,7 +1,7 @@
-//! The groups of a host, and what each is doing.
+//! The table of a host's groups and their lifecycle states.
 
 #[cfg(feature = "monitor")]
-use crate::node::inspect::Inspected;
+use crate::node::inspect::StatusSource;
 use crate::transport::snapshots::SnapshotTransfers;
 use consensus_core::{
     GroupId, Lsn, NodeId,
@@ -20,77 +20,78 @@ use std::{
 };
 use tokio::{sync::watch, task::unconstrained};
 
-/// A group that has a replica on a host, or has records there.
+/// A group that has a replica or log records on a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct HostedGroup {
-    /// Which.
+    /// The group's ID.
     pub group: GroupId,
-    /// What its replica does.
+    /// The state of its replica.
     pub state: GroupState,
-    /// The protocol that has written its records, where that is known.
+    /// The protocol that wrote its records, if known.
     pub protocol: Option<String>,
-    /// The nodes that founded it, where that is known.
+    /// Its initial members, if known.
     pub founders: Option<Vec<NodeId>>,
 }
 
-/// What a replica on a host does.
+/// The lifecycle state of a replica on a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum GroupState {
-    /// Its records are kept, and it takes no part in the group. So it is after a start of the host, and after its own
-    /// end, until it is started again.
+    /// The replica is not running, but its records are retained. This is the state after the host
+    /// starts and after the replica is shut down.
     Stopped,
-    /// It stopped by itself: this broke. Its records are kept.
+    /// The replica stopped with this error. Its records are retained.
     Failed(String),
-    /// It runs.
+    /// The replica is running.
     Running,
-    /// It is being started or removed.
+    /// The replica is being started or removed.
     Changing,
 }
 
-/// What is known of one group.
+/// The host's bookkeeping for one group.
 pub(super) struct Entry {
     pub(super) state: GroupState,
     pub(super) protocol: Option<String>,
     pub(super) founders: Option<Vec<NodeId>>,
-    /// Found when the log was opened, and not used yet. None when they have to be read.
+    /// Records recovered when the log was opened. `None` once a replica has consumed them: they
+    /// then have to be read from disk.
     pub(super) records: Option<Vec<Recovered>>,
-    /// The newest record, while no replica runs.
+    /// The LSN of the last record. Valid only while no replica runs.
     pub(super) last: Lsn,
-    /// Records up to this one are void, where no folder says so.
+    /// Records up to this LSN are void, even if no `founding` file says so.
     pub(super) removed: Lsn,
     pub(super) control: Option<Control>,
-    /// Of the last replica: a snapshot may still be written after its end.
+    /// Belongs to the last replica, which may still be writing a snapshot after it has stopped.
     pub(super) transfers: Option<Arc<SnapshotTransfers>>,
-    /// Its records are being written anew: no replica starts meanwhile.
-    pub(super) is_renewed: bool,
-    /// They are being written: the log stays open for that.
+    /// The records are being copied to the end of the log. No replica may start meanwhile.
+    pub(super) is_being_copied: bool,
+    /// The copy has reached its write phase, for which the log must stay open.
     pub(super) is_being_written: bool,
-    /// At least so many bytes have its records, while no replica runs. None when that is more than are written anew, or when
-    /// they cannot be read.
+    /// A lower bound on the size of the records while no replica runs. `None` if they are too large
+    /// to copy or cannot be read.
     pub(super) bytes: Option<usize>,
-    /// The log of this node says that it grows because of this group.
+    /// The host has already logged that this group keeps the WAL from being truncated.
     pub(super) is_reported: bool,
 }
 
-/// What a host needs of a replica that others own.
+/// The host's handles to a running replica, which the caller owns.
 #[derive(Clone)]
 pub(super) struct Control {
     pub(super) stop: Arc<dyn Fn() + Send + Sync>,
     pub(super) handle: Handle,
     pub(super) watch: Watch,
     #[cfg(feature = "monitor")]
-    pub(super) inspected: Arc<Inspected>,
+    pub(super) status_source: Arc<StatusSource>,
 }
 
 impl Control {
-    /// Whether the replica has ended. Its owner may know that before the entry says so.
+    /// Whether the replica has stopped. Its owner may learn that before the entry is updated.
     pub(super) fn has_ended(&self) -> bool {
         let mut watch = self.watch.clone();
         loop {
             match unconstrained(watch.changed()).now_or_never() {
-                // Of a status that was published before.
+                // Skip a status that was published earlier.
                 Some(true) => {}
                 ended => return ended.is_some(),
             }
@@ -109,7 +110,7 @@ impl Default for Entry {
             removed: Lsn::ZERO,
             control: None,
             transfers: None,
-            is_renewed: false,
+            is_being_copied: false,
             is_being_written: false,
             bytes: Some(0),
             is_reported: false,
@@ -118,24 +119,25 @@ impl Default for Entry {
 }
 
 impl Entry {
-    /// Whether a replica would find anything here.
+    /// Whether the group has a replica or any live data on this host.
     fn is_used(&self) -> bool {
         self.state != GroupState::Stopped || self.protocol.is_some() || self.last > self.removed
     }
 
-    /// Whether nothing works on it.
+    /// Whether no replica, start, removal or copy is using the group.
     fn is_stopped(&self) -> bool {
         let is_stopped = matches!(self.state, GroupState::Stopped | GroupState::Failed(_));
-        is_stopped && !self.is_renewed
+        is_stopped && !self.is_being_copied
     }
 }
 
 /// All groups of a host.
 pub(super) struct Groups {
     all: Mutex<BTreeMap<GroupId, Entry>>,
-    /// The host shuts down. Set under the lock, and read there by each start of a replica.
+    /// The host is shutting down. Written under the lock on `all`, where each replica start reads
+    /// it.
     is_closing: AtomicBool,
-    /// Changes with every state.
+    /// Notified whenever an entry changes.
     changes: watch::Sender<()>,
 }
 
@@ -164,25 +166,25 @@ impl Groups {
         .collect()
     }
 
-    /// Changes one group. Tasks that wait in `wait` check again.
+    /// Updates the entry of one group, and wakes the tasks in [`wait`](Self::wait).
     pub(super) fn change<T>(&self, group: GroupId, how: impl FnOnce(&mut Entry) -> T) -> T {
         let changed = how(self.lock().entry(group).or_default());
         self.changes.send_replace(());
         changed
     }
 
-    /// No replica starts from now on.
+    /// Rejects all further replica starts.
     pub(super) fn close(&self) {
         let _all = self.lock();
         self.is_closing.store(true, SeqCst);
     }
 
-    /// Whether no replica may start any more: asked within [`change`](Self::change).
+    /// Whether the host is shutting down. Call it inside [`change`](Self::change) to avoid a race.
     pub(super) fn is_closing(&self) -> bool {
         self.is_closing.load(SeqCst)
     }
 
-    /// The replicas that run.
+    /// The running replicas.
     pub(super) fn running(&self) -> Vec<Control> {
         let all = self.lock();
         all.values()
@@ -200,18 +202,18 @@ impl Groups {
         running.collect()
     }
 
-    /// What each running replica shows to operators.
+    /// The status source of each running replica.
     #[cfg(feature = "monitor")]
-    pub(super) fn inspected(&self) -> SortedMap<GroupId, Arc<Inspected>> {
+    pub(super) fn status_source(&self) -> SortedMap<GroupId, Arc<StatusSource>> {
         let all = self.lock();
         let running = all.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;
-            Some((*group, Arc::clone(&control.inspected)))
+            Some((*group, Arc::clone(&control.status_source)))
         });
         running.collect()
     }
 
-    /// Waits until `holds`.
+    /// Waits until the predicate `holds`.
     pub(super) async fn wait(&self, holds: impl Fn(&BTreeMap<GroupId, Entry>) -> bool) {
         let mut changes = self.changes.subscribe();
         while !holds(&self.lock()) {
@@ -220,13 +222,13 @@ impl Groups {
         }
     }
 
-    /// Waits until no replica of `group` runs, and its records are not being written anew.
+    /// Waits until `group` has no running replica and its records are not being copied.
     pub(super) async fn wait_for_end(&self, group: GroupId) {
-        let is_busy = |entry: &Entry| entry.state == GroupState::Running || entry.is_renewed;
+        let is_busy = |entry: &Entry| entry.state == GroupState::Running || entry.is_being_copied;
         self.wait(|all| !all.get(&group).is_some_and(is_busy)).await;
     }
 
-    /// The groups that have no replica here and whose records can be written anew, with the bytes that these have at least.
+    /// The stopped groups whose records can be copied, each with a lower bound on their size.
     pub(super) fn stopped(&self) -> Vec<(GroupId, usize)> {
         let all = self.lock();
         let stopped = all.iter().filter(|(_, entry)| entry.is_stopped());
@@ -234,7 +236,7 @@ impl Groups {
         stopped.collect()
     }
 
-    /// The groups without a replica whose records are being written.
+    /// The stopped groups whose copy is in its write phase.
     pub(super) fn being_written(&self) -> Vec<GroupId> {
         let all = self.lock();
         let written = all.iter().filter(|(_, entry)| entry.is_being_written);
@@ -242,18 +244,18 @@ impl Groups {
     }
 }
 
-/// A group without a replica whose records are being written anew, until this is dropped.
-pub(super) struct Renewing {
+/// A guard that reserves a stopped group while its records are copied to the end of the log.
+pub(super) struct CopyGuard {
     groups: Arc<Groups>,
     group: GroupId,
 }
 
-impl Renewing {
-    /// None when a replica has been started, or the host shuts down.
+impl CopyGuard {
+    /// Returns `None` if the group is in use or the host is shutting down.
     pub(super) fn begin(groups: &Arc<Groups>, group: GroupId) -> Option<Self> {
         let is_free = groups.change(group, |entry| {
             let is_free = entry.is_stopped() && !groups.is_closing();
-            entry.is_renewed |= is_free;
+            entry.is_being_copied |= is_free;
             is_free
         });
         is_free.then(|| Self {
@@ -266,8 +268,8 @@ impl Renewing {
         self.group
     }
 
-    /// Its records have been read, and are to be written now. False when the host shuts down: otherwise it waits for the
-    /// end of this from now on.
+    /// Enters the write phase, which shutdown waits for. Returns false if the host is already
+    /// shutting down.
     pub(super) fn writes(&self) -> bool {
         self.change(|entry| {
             entry.is_being_written = !self.groups.is_closing();
@@ -275,22 +277,22 @@ impl Renewing {
         })
     }
 
-    /// Changes the entry.
+    /// Updates the group's entry.
     pub(super) fn change<T>(&self, how: impl FnOnce(&mut Entry) -> T) -> T {
         self.groups.change(self.group, how)
     }
 }
 
-impl Drop for Renewing {
+impl Drop for CopyGuard {
     fn drop(&mut self) {
-        self.change(|entry| (entry.is_renewed, entry.is_being_written) = (false, false));
+        self.change(|entry| (entry.is_being_copied, entry.is_being_written) = (false, false));
     }
 }
 
-/// A group that is being started or removed: its entry says [`GroupState::Changing`] until this is dropped.
+/// A guard that keeps a group in [`GroupState::Changing`] while it is being started or removed.
 ///
-/// Work that waits for the disk owns this. It goes on when its caller gives it up, and until its end nothing else may touch
-/// the group's files.
+/// Blocking disk work takes ownership of the guard. That work continues if its caller is cancelled,
+/// and nothing else may touch the group's files until it has finished.
 pub(super) struct Changing {
     groups: Arc<Groups>,
     group: GroupId,
@@ -298,7 +300,7 @@ pub(super) struct Changing {
 }
 
 impl Changing {
-    /// The entry says so already.
+    /// The caller must already have set the entry's state to [`GroupState::Changing`].
     pub(super) fn new(groups: &Arc<Groups>, group: GroupId) -> Self {
         Self {
             groups: Arc::clone(groups),
@@ -311,12 +313,12 @@ impl Changing {
         self.group
     }
 
-    /// Changes the entry.
+    /// Updates the group's entry.
     pub(super) fn change<T>(&self, how: impl FnOnce(&mut Entry) -> T) -> T {
         self.groups.change(self.group, how)
     }
 
-    /// The replica has started.
+    /// Marks the replica as running, and releases the guard.
     pub(super) fn runs(mut self) {
         self.becomes = GroupState::Running;
     }
@@ -333,17 +335,17 @@ impl Drop for Changing {
 mod tests {
     use super::*;
 
-    /// To read a long log may take longer than a host waits at its end.
+    /// Reading a long log may take longer than the shutdown timeout.
     #[test]
     fn a_host_that_shuts_down_waits_for_no_records_that_are_still_being_read() {
         let groups = Arc::new(Groups::new(BTreeMap::new()));
         let [one, two] =
-            [1, 2].map(|group| Renewing::begin(&groups, GroupId(group)).expect("it is free"));
+            [1, 2].map(|group| CopyGuard::begin(&groups, GroupId(group)).expect("it is free"));
         assert!(one.writes());
         groups.close();
         assert!(!two.writes());
         assert_eq!(groups.being_written(), [GroupId(1)]);
-        assert!(Renewing::begin(&groups, GroupId(3)).is_none());
+        assert!(CopyGuard::begin(&groups, GroupId(3)).is_none());
         drop((one, two));
         assert_eq!(groups.being_written(), []);
     }

@@ -1,8 +1,8 @@
 //! The identity of a replica on a host, and messages that carry it.
 //!
-//! A host may give up its replica of a group and join the group again later. The new replica has
+//! A host may remove its replica of a group and join the group again later. The new replica has
 //! forgotten the promises of the old one, although both are on the same disk. A replica's identity
-//! is therefore the disk ID, changed by the LSN of the last record that earlier replicas of the
+//! is therefore the disk ID XORed with the LSN of the last record that earlier replicas of the
 //! group wrote there. The group's log lists this identity as the member's disk ID.
 //!
 //! All groups of two hosts share one connection, so [`admit`] is applied to each message instead:
@@ -39,12 +39,13 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The identity of a replica on `disk` whose group has written records up to `removed` there before.
+/// The identity of a replica on `disk` whose predecessors wrote records up to `removed`.
 pub(super) const fn identity(disk: DiskId, removed: Lsn) -> DiskId {
     DiskId(disk.0 ^ removed.0 as u128)
 }
 
-/// An identity in twelve bytes: four of the disk alone, and eight with the number of records.
+/// An identity in 12 bytes: a hash of its high half, which depends only on the disk, and its low
+/// half, which includes the LSN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Name {
     device: u32,
@@ -80,7 +81,7 @@ struct Sender {
 }
 
 impl Sender {
-    /// An initial member takes one byte: messages are many, and small.
+    /// An initial member encodes as one byte, which matters because most messages are small.
     fn put(self, out: &mut Vec<u8>) {
         (self.removed.0 << 1 | u64::from(self.was_added)).put(out);
         if self.was_added {
@@ -151,8 +152,8 @@ impl ReplicaIdentity {
         let _ = (self.source).set(rosters.map_or(Source::Service(group), Source::Rosters));
     }
 
-    /// Whether the hello of this host says the truth about this replica of the first group. Until
-    /// the replica runs, it says that the host is an initial member.
+    /// Whether the host's hello carries the true claim of this replica of group 0. Until the
+    /// replica runs, the hello claims that the host is an initial member.
     pub(super) fn is_announced(&self) -> bool {
         self.own.is_initial() || self.source.get().is_some()
     }
@@ -173,7 +174,7 @@ impl ReplicaIdentity {
         self.with_rosters(|rosters| Claim::of(self.own, rosters.unwrap_or_default()))
     }
 
-    /// The identity under which the roster lists `node`, if it gives one, and its committed index.
+    /// The identity that the roster lists for `node`, if any, and the roster's commit index.
     fn listed(&self, node: NodeId) -> Option<(DiskId, Index)> {
         self.with_rosters(|rosters| {
             let roster = rosters?.first()?;
@@ -187,7 +188,7 @@ impl ReplicaIdentity {
         let Some((listed, committed)) = self.listed(node) else {
             return Name::UNNAMED;
         };
-        // A replica that was added after this roster does not know the identity that it lists.
+        // A replica that was added after this roster would reject the outdated identity in it.
         let is_later =
             |claim: &Claim| claim.disk != listed && claim.standing.listed_at() > committed;
         match locked(&self.accepted).get(&node).is_some_and(is_later) {
@@ -207,7 +208,7 @@ impl ReplicaIdentity {
 
     /// Whether a message that is meant for `to` is for this replica.
     fn is_meant(&self, to: Name) -> bool {
-        // The sender takes this replica for a member of which it knows no disk ID.
+        // The sender would count this replica as a member whose disk ID it does not know.
         let as_unnamed = || admit(None, self.node, &self.claim(), PeerHistory::default()).is_ok();
         let disk = Name::of(identity(self.own.id(), self.removed));
         if to == Name::UNNAMED {
@@ -244,7 +245,8 @@ impl ReplicaIdentity {
     fn accepts(&self, node: NodeId, to: Name, sender: Sender) -> bool {
         if !self.is_meant(to) {
             if !self.own.is_initial() {
-                let why = "a message is for another replica than this one, which the group has to add under its disk id";
+                let why = "dropping messages meant for another replica: the group has to add this one under \
+                 its disk ID";
                 self.warn(self.node, self.own.id(), why);
             }
             return false;
@@ -277,12 +279,13 @@ impl ReplicaIdentity {
     fn warn_of_rejection(&self, node: NodeId, claim: &Claim, rejection: Rejection) {
         let why = match (rejection, claim.standing) {
             (Rejection::OtherDisk, Standing::Added(_)) => {
-                "this node's log names another disk for that node, whose messages are dropped: either that is an earlier disk, \
-                 or the two will talk once one of them has caught up with its readmission"
+                "dropping messages from a node for which this node's log lists another disk: \
+                 either it runs on an earlier disk, or one of the two nodes has yet to catch up \
+                 with its readmission"
             }
             _ => {
-                "this node was in the group with another disk, which had made promises: its messages are dropped until the \
-                 group has readmitted it"
+                "dropping messages from a node that was a member with another disk, whose \
+                 promises it has lost: the group has to readmit it"
             }
         };
         self.warn(node, claim.disk, why);
@@ -290,21 +293,22 @@ impl ReplicaIdentity {
 
     /// Warns once about each replica.
     fn warn(&self, node: NodeId, disk: DiskId, why: &str) {
-        if self.is_news(node, disk) {
+        if self.should_warn(node, disk) {
             tracing::warn!(group = self.disks.group.0, %node, %disk, "{why}");
         }
     }
 
-    fn is_news(&self, node: NodeId, disk: DiskId) -> bool {
+    fn should_warn(&self, node: NodeId, disk: DiskId) -> bool {
         locked(&self.warned).insert(node, disk) != Some(disk)
     }
 }
 
-/// A message that names its receiver and its sender.
+/// A message with the identities of its receiver and its sender.
 pub(super) struct Addressed<M> {
     to: Name,
     sender: Sender,
-    /// An error of one group, such as another protocol at its other nodes, must not end the connection of all.
+    /// A decode error in one group, for example from a peer that runs another protocol, must not
+    /// close the connection that all groups share.
     message: Result<M, DecodeError>,
 }
 
@@ -332,7 +336,7 @@ impl<M: Wire> Wire for Addressed<M> {
         out.extend_from_slice(&self.to.device.to_le_bytes());
         out.extend_from_slice(&self.to.number.to_le_bytes());
         self.sender.put(out);
-        // What was not decoded is never sent.
+        // Only received messages can hold an error.
         if let Ok(message) = &self.message {
             message.encode(out);
         }
@@ -352,7 +356,7 @@ impl<M: Wire> Wire for Addressed<M> {
     }
 }
 
-/// Sends a replica's messages.
+/// Sends a replica's messages, adding both identities.
 pub(super) struct AddressedPeers<M> {
     pub(super) peers: HostPeers<Addressed<M>>,
     pub(super) identity: Arc<ReplicaIdentity>,
@@ -377,13 +381,13 @@ impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
     }
 }
 
-/// Takes a replica's messages. Never waits: the stream is every group's.
-pub(super) struct AddressedArrivals<M> {
+/// Receives a replica's messages. Never waits, because all groups share the stream.
+pub(super) struct AddressedInbox<M> {
     pub(super) inbox: Inbox<M>,
     pub(super) identity: Arc<ReplicaIdentity>,
 }
 
-impl<M> Clone for AddressedArrivals<M> {
+impl<M> Clone for AddressedInbox<M> {
     fn clone(&self) -> Self {
         Self {
             inbox: self.inbox.clone(),
@@ -392,7 +396,7 @@ impl<M> Clone for AddressedArrivals<M> {
     }
 }
 
-impl<M: Wire + Send + 'static> Inbound<Addressed<M>> for AddressedArrivals<M> {
+impl<M: Wire + Send + 'static> Inbound<Addressed<M>> for AddressedInbox<M> {
     async fn receive(&self, node: NodeId, addressed: Addressed<M>, bytes: usize) {
         let Addressed {
             to,
@@ -405,7 +409,7 @@ impl<M: Wire + Send + 'static> Inbound<Addressed<M>> for AddressedArrivals<M> {
             }
             Ok(_) => {}
             Err(error) => {
-                let why = format!("a message cannot be read: {error}");
+                let why = format!("cannot decode a message: {error}");
                 let disk = (self.identity.disks.connected)(node);
                 self.identity.warn(node, disk.unwrap_or_default(), &why);
             }

@@ -1,4 +1,4 @@
-//! Many groups on one node: they share its log, its socket and its certificate.
+//! A node that runs replicas of many groups, which share its log, socket and certificate.
 
 mod disks;
 mod groups;
@@ -11,19 +11,19 @@ mod removal;
 mod replicas;
 mod settings;
 
-pub(in crate::node) use disks::{DiskOf, DisksMet};
+pub(in crate::node) use disks::{DiskLookup, PeerDisks};
 pub use groups::{GroupState, HostedGroup};
 pub use settings::{HostSettings, ReplicaSettings};
 
 use super::{
     Durability, GROUP, StartError,
-    assembly::Place,
+    assembly::NodeContext,
     bootstrap::Confirmations,
-    durability::{self, waiting},
-    folder::{Folder, founders},
-    founding::Kept,
+    directory::{DataDirectory, founders},
+    durability::{self, run_blocking},
+    founding::BootstrapFile,
+    liveness::LivenessMonitor,
     participation,
-    pulses::Pulses,
 };
 use crate::{Endpoint, EndpointConfig, HostAddress, Identity, NetError, Stats};
 use consensus_core::{
@@ -35,7 +35,7 @@ use consensus_core::{
 };
 use groups::{Entry, Groups};
 use open_disk::OpenDisk;
-use reclaim::{Log, Reclaiming};
+use reclaim::{Log, Reclaimer};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,13 +46,14 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// A replica whose application hangs keeps a host from its end no longer than this.
-const ENDED_WITHIN: Duration = Duration::from_secs(10);
+/// How long shutdown waits for replicas whose application hangs.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node with replicas of many groups, which come and go while it runs. Cheap to clone.
+/// A node that runs replicas of many groups, which can be started and removed at run time. Cheap to
+/// clone.
 ///
-/// Everything that its groups write at the same time is on disk after one sync, and two nodes have one connection,
-/// however many groups they share. Clients name a group with [`Client::group`](crate::Client::group).
+/// Concurrent writes of all groups share one sync, and two nodes share one connection regardless of
+/// the number of groups. Clients select a group with [`Client::group`](crate::Client::group).
 ///
 /// ```no_run
 /// # use consensus_core::StateMachine;
@@ -64,22 +65,23 @@ const ENDED_WITHIN: Duration = Duration::from_secs(10);
 ///
 /// let host = Host::start(settings).await?;
 /// let founders = [1, 2, 3].map(NodeId);
-/// // Without snapshots the log would grow for ever.
+/// // Without snapshots the log would grow forever.
 /// let limits = Limits { snapshot_bytes: 64 << 20, ..Limits::default() };
 /// let mut replicas = Vec::new();
 /// for group in 1..=48 {
 ///     let settings = ReplicaSettings::<Raft>::new(GroupId(group), founders);
 ///     replicas.push(host.start_replica(settings, limits, Orders::default()).await?);
 /// }
-/// // One that this node gives up for good.
+/// // Permanently remove this node's replica of one group.
 /// host.remove(GroupId(7)).await?;
 /// host.shutdown().await;
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// A replica stops when its [`ReplicaNode`](super::ReplicaNode) is dropped or shut down, or when its application panics; the others go on,
-/// and it can be started again. The host ends when it and all its replicas are dropped.
+/// A replica stops when its [`ReplicaNode`](super::ReplicaNode) is dropped or shut down, or when
+/// its application panics. It can then be started again, and other replicas are not affected. The
+/// host stops when it and all its replicas have been dropped.
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Inner>,
@@ -88,14 +90,14 @@ pub struct Host {
 struct Inner {
     cluster: ClusterId,
     disk_id: DiskId,
-    place: Place,
+    node_context: NodeContext,
     disk: OpenDisk,
     durability: Durability,
-    /// That of the log; none when nothing is kept.
-    folder: Option<Folder>,
+    /// The data directory. `None` for an in-memory host.
+    directory: Option<DataDirectory>,
     groups: Arc<Groups>,
-    pulses: Pulses,
-    disks_met: Arc<DisksMet>,
+    liveness: LivenessMonitor,
+    peer_disks: Arc<PeerDisks>,
     /// None if no replica has to wait for bootstrap.
     confirmations: Option<Arc<Confirmations>>,
     frame_bytes_max: u32,
@@ -104,7 +106,7 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.groups.close();
-        // The task that asks groups to reclaim has it too.
+        // The reclaim task holds a clone of `disk`, which must not keep the log open.
         drop(self.disk.take());
     }
 }
@@ -112,24 +114,25 @@ impl Drop for Inner {
 impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Host")
-            .field("node", &self.inner.place.node)
-            .field("address", &self.inner.place.address)
-            .field("boot", &self.inner.place.boot)
+            .field("node", &self.inner.node_context.node)
+            .field("address", &self.inner.node_context.address)
+            .field("boot", &self.inner.node_context.boot)
             .finish_non_exhaustive()
     }
 }
 
 impl Host {
-    /// Opens the disk and binds the socket. Groups that have records there are [listed](Self::groups), kept, and wait
-    /// to be started.
+    /// Opens the log and binds the socket. Groups that have records in the log are retained and
+    /// [listed](Self::groups), but not started.
     ///
     /// Prefer [`ClusterDir::start_host`](crate::ClusterDir::start_host), whose settings are durable
     /// and which reloads renewed certificates.
     ///
-    /// A folder of a node that was started without a host is that of a host with group 0.
+    /// The data directory of a single-group node opens as a host with group 0.
     ///
     /// # Errors
-    /// [`StartError`]. A log that was opened has counted this start, and is closed again.
+    /// [`StartError`]. If the log was already open, its boot number has advanced and it is closed
+    /// again.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -138,35 +141,37 @@ impl Host {
         let address = settings.listen.or(settings.nodes.get(&node).copied());
         let address = address.ok_or(StartError::Members { node, source: None })?;
         let durability = settings.durability;
-        let folder = Folder::of(&durability, &settings.files);
+        let directory = DataDirectory::of(&durability, &settings.files);
         let kept = (durability.clone(), settings.files);
         let opened = durability::open(kept, wal::Identity { cluster, node }).await?;
         let mut guards = Vec::new();
         let mut found = SortedMap::new();
-        let mut disks_met = DisksMet::default();
+        let mut peer_disks = PeerDisks::default();
         let mut confirmations = None;
-        if let Some(folder) = folder.clone() {
+        if let Some(directory) = directory.clone() {
             let is_blank = opened.is_blank();
-            (guards, found, disks_met, confirmations) = waiting(move || {
-                let groups = folder.groups();
+            (guards, found, peer_disks, confirmations) = run_blocking(move || {
+                let groups = directory.groups();
                 groups.make()?;
-                let guards = [&folder, &groups]
-                    .map(|folder| Kept::of_host(Arc::clone(&folder.files), &folder.dir));
-                let found = folder.found()?;
-                folder.finish_removals(&found);
+                let guards = [&directory, &groups].map(|directory| {
+                    BootstrapFile::of_host(Arc::clone(&directory.files), &directory.dir)
+                });
+                let found = directory.found()?;
+                directory.finish_removals(&found);
                 let guards = guards.into_iter().collect::<Result<Vec<_>, _>>()?;
                 let named = guards[0].known().into_keys().collect();
-                let confirmations = Confirmations::open(&folder, is_blank, named, None)?;
-                Ok((guards, found, DisksMet::read(&groups)?, confirmations))
+                let confirmations = Confirmations::open(&directory, is_blank, named, None)?;
+                Ok((guards, found, PeerDisks::read(&groups)?, confirmations))
             })
             .await?;
         }
-        let first = guards.first().and_then(Kept::of_first);
-        // Before its first start, a node's folder may name the disks of the founders of its cluster.
+        let first = guards.first().and_then(BootstrapFile::of_group_zero);
+        // Until group 0 is first started, its `founding` file may hold disk IDs that the operator
+        // has named for the cluster's initial members.
         if let Some(named) = guards.first().filter(|_| first.is_none()) {
-            disks_met.name(named.disks());
+            peer_disks.name(named.disks());
         }
-        let disks_met = Arc::new(disks_met);
+        let peer_disks = Arc::new(peer_disks);
         let groups = entries(&opened.disk, opened.records, &opened.lasts, found, first);
         let config = EndpointConfig {
             node,
@@ -181,122 +186,127 @@ impl Host {
         };
         let frame_bytes_max = config.limits.frame_bytes_max;
         let endpoint = Endpoint::bind_host(config)?;
-        // What the first group's folder says is not changed here; what is learned goes to the groups' folder.
+        // Group 0's file is only read here. Newly seen disks are written to `groups/founding`.
         match guards.pop() {
             Some(learned) => {
-                guards.iter().for_each(|first| first.name_to(&endpoint));
-                learned.guard_host(&endpoint, Arc::clone(&disks_met));
+                guards
+                    .iter()
+                    .for_each(|first| first.announce_disks_to(&endpoint));
+                learned.track_host_disks(&endpoint, Arc::clone(&peer_disks));
             }
-            // A node in memory that restarts has forgotten its promises, as one with an empty disk.
-            None => Arc::clone(&disks_met).learn_from(&endpoint),
+            // An in-memory node loses its promises when it restarts, like a node with a blank disk.
+            None => Arc::clone(&peer_disks).learn_from(&endpoint),
         }
-        let met = Arc::clone(&disks_met);
+        let met = Arc::clone(&peer_disks);
         let group_disks = Box::new(move |group, node| met.founder(group, node));
         endpoint.bootstrap().set_group_disks(group_disks);
         let endpoint = endpoint.listen();
         endpoint.set_members(settings.nodes);
-        let place = Place {
+        let node_context = NodeContext {
             node,
             boot: opened.boot,
             address: endpoint.local_address()?,
             endpoint: Arc::new(endpoint),
             report: opened.report,
-            is_alone: false,
-            has_pulses: true,
+            is_single_group: false,
+            has_liveness_probes: true,
             awake: AwakeGroups::default(),
             #[cfg(feature = "monitor")]
-            durations: super::monitor::Durations::default(),
+            durations: super::monitor::RequestDurations::default(),
         };
         let disk = OpenDisk::new(opened.disk);
         let groups = Arc::new(Groups::new(groups));
-        let reclaiming = Reclaiming {
+        let reclaimer = Reclaimer {
             disk: disk.clone(),
             groups: Arc::clone(&groups),
-            log: folder.clone().map(|folder| Log::new(folder, &durability)),
+            log: directory
+                .clone()
+                .map(|directory| Log::new(directory, &durability)),
         };
-        place.endpoint.spawn(reclaiming.run());
+        node_context.endpoint.spawn(reclaimer.run());
         let inner = Arc::new(Inner {
-            pulses: Pulses::start(&place.endpoint),
+            liveness: LivenessMonitor::start(&node_context.endpoint),
             cluster,
             disk_id: opened.disk_id,
-            place,
+            node_context,
             disk,
             durability,
-            folder,
+            directory,
             groups,
-            disks_met,
+            peer_disks,
             confirmations,
             frame_bytes_max,
         });
-        let endpoint = &inner.place.endpoint;
-        let shown = Arc::downgrade(&inner);
-        let text = move || shown.upgrade().map_or_else(String::new, |i| i.text());
+        let endpoint = &inner.node_context.endpoint;
+        let observation = Arc::downgrade(&inner);
+        let text = move || observation.upgrade().map_or_else(String::new, |i| i.text());
         endpoint.serve_groups(Box::new(text));
         Ok(Self { inner })
     }
 
-    /// Every group that has a replica here or has records in the log, whether or not it was started.
+    /// Lists every group that has a replica or log records on this host, running or not.
     #[must_use]
     pub fn groups(&self) -> Vec<HostedGroup> {
         self.inner.groups.list()
     }
 
-    /// Where it listens.
+    /// The address that the host listens on.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.inner.place.address
+        self.inner.node_context.address
     }
 
     /// The node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.inner.place.node
+        self.inner.node_context.node
     }
 
-    /// Its incarnation.
+    /// The boot number: how often the node has started on this disk.
     #[must_use]
     pub fn boot(&self) -> Boot {
-        self.inner.place.boot
+        self.inner.node_context.boot
     }
 
-    /// The disk that it writes to.
+    /// The disk ID of the data directory.
     #[must_use]
     pub fn disk(&self) -> DiskId {
         self.inner.disk_id
     }
 
-    /// What opening the log found and did.
+    /// What recovery found and repaired when the log was opened.
     #[must_use]
     pub fn report(&self) -> &wal::Report {
-        &self.inner.place.report
+        &self.inner.node_context.report
     }
 
-    /// How often the disk has synced since the start, for all groups. None when nothing is kept on disk, and after a shutdown.
+    /// The number of disk syncs since the start, across all groups. `None` for an in-memory host,
+    /// and after shutdown.
     #[must_use]
     pub fn syncs(&self) -> Option<u64> {
         self.inner.disk.syncs()
     }
 
-    /// The network's counters.
+    /// The transport's counters.
     #[must_use]
     pub fn stats(&self) -> Arc<Stats> {
-        self.inner.place.endpoint.stats()
+        self.inner.node_context.endpoint.stats()
     }
 
-    /// How long a packet takes to each connected node and back, as last measured.
+    /// The latest round-trip time to each connected node.
     #[must_use]
     pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
-        self.inner.place.endpoint.round_trips()
+        self.inner.node_context.endpoint.round_trips()
     }
 
     /// Replaces the addresses of the other nodes. Those in the groups' logs are tried as well.
     pub fn set_addresses(&self, addresses: BTreeMap<NodeId, SocketAddr>) {
-        self.inner.place.endpoint.set_members(addresses);
+        self.inner.node_context.endpoint.set_members(addresses);
     }
 
-    /// The same as [`set_addresses`](Self::set_addresses), by host names or addresses.
+    /// Like [`set_addresses`](Self::set_addresses), but also accepts host names.
     pub fn set_hosts(&self, hosts: BTreeMap<NodeId, HostAddress>) {
-        self.inner.place.endpoint.set_hosts(hosts);
+        self.inner.node_context.endpoint.set_hosts(hosts);
     }
 
     /// Adds a setting of the application that must be equal on all nodes, such as the number of
@@ -304,12 +314,12 @@ impl Host {
     /// each other in all groups, and both log the setting. Nodes without it are not compared.
     /// Call it before starting replicas.
     pub fn require_equal(&self, name: &str, value: &str) {
-        self.inner.place.endpoint.require_equal(name, value);
+        self.inner.node_context.endpoint.require_equal(name, value);
     }
 
-    /// When its certificate ends, and what uses another.
+    /// The certificate's expiry time, and the endpoint on which to reload it.
     pub(crate) fn certificate(&self) -> (watch::Receiver<SystemTime>, Weak<Endpoint>) {
-        let endpoint = &self.inner.place.endpoint;
+        let endpoint = &self.inner.node_context.endpoint;
         (endpoint.ends(), Arc::downgrade(endpoint))
     }
 
@@ -318,7 +328,7 @@ impl Host {
     /// # Errors
     /// As [`Endpoint::reload`]; the old identity then stays in use.
     pub fn reload(&self, identity: &Identity) -> Result<(), NetError> {
-        self.inner.place.endpoint.reload(identity)
+        self.inner.node_context.endpoint.reload(identity)
     }
 
     /// Like [`reload`](Self::reload), but uses a new certificate only if the peers accept it.
@@ -326,19 +336,26 @@ impl Host {
     /// # Errors
     /// As [`Endpoint::reload_if_accepted`].
     pub async fn reload_if_accepted(&self, identity: &Identity) -> Result<(), NetError> {
-        self.inner.place.endpoint.reload_if_accepted(identity).await
+        self.inner
+            .node_context
+            .endpoint
+            .reload_if_accepted(identity)
+            .await
     }
 
-    /// Hands over the leadership of every group that this node leads, stops all replicas and closes the connections.
-    /// What they have written is on disk then, and another host can have the folder and the address. Every start that has
-    /// not ended by now, or that begins later, ends with [`StartError::ShuttingDown`].
+    /// Transfers the leadership of every group that this node leads, stops all replicas and closes
+    /// the connections. Afterwards their writes are durable, and another host can use the directory
+    /// and the address. Replica starts that are in progress or begin later fail with
+    /// [`StartError::ShuttingDown`].
     pub async fn shutdown(self) {
         let inner = &self.inner;
-        // Before it is read which replicas run: a start that ends later sees this, and stops its own.
+        // Close before listing the running replicas. A start that finishes later sees the flag and
+        // stops its own replica.
         inner.groups.close();
         let running = inner.groups.running();
         let farthest = self.round_trips().into_values().max().unwrap_or_default();
-        // Those that lead nothing refuse at once. A status does not show it: of many shards it names one leader.
+        // Ask every replica, because the status names only one leader even if there are many
+        // shards. Replicas that lead nothing reject the request immediately.
         let handed = running.iter();
         let handed = handed.map(|control| control.handle.manage(Manage::Transfer(None)));
         let handed = futures_util::future::join_all(handed);
@@ -354,7 +371,7 @@ impl Host {
             let mut all = all.values();
             !all.any(|entry| in_use.contains(&entry.state) || entry.is_being_written)
         });
-        if timeout(ENDED_WITHIN, ended).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {
             let [running, changing] = in_use.map(|state| {
                 let late = self.groups().into_iter();
                 let late = late.filter(|hosted| hosted.state == state);
@@ -376,15 +393,16 @@ impl Host {
                 );
             }
         }
-        inner.place.endpoint.end().await;
-        // Clones of this host may live on. The last one to have the disk closes it, for which it waits.
+        inner.node_context.endpoint.end().await;
+        // Clones of this host may outlive it, so take the disk from them. Closing it blocks.
         let disk = inner.disk.take();
         close_aside((disk, self)).await;
     }
 }
 
 impl Inner {
-    /// For operators who name no group, while there is no group 0. Fields may be added, never renamed.
+    /// The JSON status for requests that name no group while group 0 is not running. Fields may be
+    /// added, but never renamed.
     fn text(&self) -> String {
         let watches = self.groups.watches();
         let mut counts = BTreeMap::<_, u64>::new();
@@ -394,7 +412,7 @@ impl Inner {
         {
             *counts.entry(name).or_default() += count;
         }
-        // Each group counts the syncs that it has waited for, and shares them with others.
+        // Groups share syncs, so the sum of their counters would be too high.
         counts.remove("syncs");
         let syncs = self.disk.syncs();
         counts.extend(syncs.map(|syncs| ("syncs", syncs)));
@@ -419,10 +437,10 @@ impl Inner {
                 "holds_log": self.disk.with(|disk| disk.is_held_by(hosted.group)),
             })
         });
-        let (connected, certificate_expires) = self.place.endpoint.look_later()();
+        let (connected, certificate_expires) = self.node_context.endpoint.weak_status()();
         let mut status = json!({
-            "node": self.place.node.0,
-            "boot": self.place.boot.0,
+            "node": self.node_context.node.0,
+            "boot": self.node_context.boot.0,
             "disk": self.disk_id.to_string(),
             "connected": connected.iter().map(|node| node.0).collect::<Vec<_>>(),
             "certificate_expires_seconds": certificate_expires.as_secs(),
@@ -431,11 +449,11 @@ impl Inner {
             "disk_log_bytes": self.disk.with(SharedDisk::length).flatten(),
             "groups": groups.collect::<Vec<_>>(),
             "counts": counts,
-            "transport": self.place.endpoint.stats().all(),
+            "transport": self.node_context.endpoint.stats().all(),
         });
         let (endpoint, awaited) = (
-            &self.place.endpoint,
-            self.place.endpoint.bootstrap().awaited(),
+            &self.node_context.endpoint,
+            self.node_context.endpoint.bootstrap().awaited(),
         );
         for (name, value) in participation::status(endpoint.cluster_settings(), None, &awaited) {
             status[name] = value;
@@ -444,7 +462,8 @@ impl Inner {
     }
 }
 
-/// What is known of each group when the log has been opened. Releases once more what a crash has brought back.
+/// Builds the entry of each group from the freshly opened log. A crash can undo the release of a
+/// removed replica's records, so these are released again.
 fn entries(
     disk: &SharedDisk,
     mut records: BTreeMap<GroupId, GroupRecords>,

@@ -1,14 +1,14 @@
-//! Monitoring of a host: all its groups at one address.
+//! Serves the metrics and probes of all groups of a host on one address.
 
 use super::{Host, Inner};
-use crate::node::monitor::{self, Shown};
+use crate::node::monitor::{self, Observation};
 use std::{io, net::SocketAddr, sync::Arc};
 
 impl Inner {
-    fn shown(&self) -> Shown {
-        let replicas = self.groups.inspected().into_iter();
-        Shown {
-            common: Some((&self.place).into()),
+    fn observation(&self) -> Observation {
+        let replicas = self.groups.status_source().into_iter();
+        Observation {
+            common: Some((&self.node_context).into()),
             replicas: replicas.map(|(group, one)| (Some(group), one)).collect(),
             groups: self.groups.list(),
             syncs: self.disk.syncs(),
@@ -17,29 +17,39 @@ impl Inner {
 }
 
 impl Host {
-    /// Answers `GET /metrics` (Prometheus' text format), `/readyz` and `/livez` at `address` for as long as the host
-    /// runs. Returns where it listens: port 0 lets the system choose. Feature `monitor`.
+    /// Serves `GET /metrics` (Prometheus text format), `/readyz` and `/livez` on `address` while
+    /// the host runs. Returns the bound address, which is useful with port 0. Requires the
+    /// feature `monitor`.
     ///
-    /// Metrics are those of [`RunningNode::monitor`](crate::node::RunningNode::monitor). What each group has of its own
-    /// is labelled with its number: add them up, or look at one. A host is ready when all the groups that run are. Groups
-    /// that have removed this node do not count.
+    /// The metrics are those of [`RunningNode::monitor`](crate::node::RunningNode::monitor), and
+    /// per-group metrics have a `group` label. A host is ready when all its running groups are
+    /// ready, not counting groups that have removed this node.
     ///
     /// # Errors
-    /// When the address cannot be had.
+    /// If the address cannot be bound.
     pub async fn monitor(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = monitor::listen(address).await?;
         let address = listener.local_addr()?;
-        let place = &self.inner.place;
-        // It must not keep the host, whose disk closes with it.
+        let node_context = &self.inner.node_context;
+        // The server must not keep the host alive, or its disk would stay open.
         let inner = Arc::downgrade(&self.inner);
-        let look = move || inner.upgrade().map_or_else(Shown::default, |i| i.shown());
-        monitor::serve(&place.endpoint, listener, look, place.durations.clone());
+        let look = move || {
+            inner
+                .upgrade()
+                .map_or_else(Observation::default, |i| i.observation())
+        };
+        monitor::serve(
+            &node_context.endpoint,
+            listener,
+            look,
+            node_context.durations.clone(),
+        );
         Ok(address)
     }
 
-    /// What `GET /metrics` answers. Feature `monitor`.
+    /// The response body of `GET /metrics`. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        monitor::text(self.inner.shown(), &self.inner.place.durations)
+        monitor::text(self.inner.observation(), &self.inner.node_context.durations)
     }
 }

@@ -1,14 +1,14 @@
-//! Keeps the log short that the groups of a host share.
+//! Reclaims space in the log that a host's groups share.
 //!
-//! The oldest part of the log goes when no group needs its records. A replica that runs is asked to write anew what it
-//! needs of them, or to take a snapshot. A group whose application has failed, or that was not started again, has none: the
-//! host copies its records as they are to the end of the log.
+//! The oldest segment is deleted once no group needs its records. A running replica is asked to
+//! rewrite the records that it still needs, or to take a snapshot. A group that has failed or was
+//! not restarted cannot do that, so the host copies its records unchanged to the end of the log.
 
 use super::{
-    groups::{Entry, Groups, Renewing},
+    groups::{CopyGuard, Entry, Groups},
     open_disk::OpenDisk,
 };
-use crate::node::{Durability, folder::Folder};
+use crate::node::{Durability, directory::DataDirectory};
 use consensus_core::platform;
 use consensus_core::{
     GroupId, Lsn,
@@ -20,96 +20,100 @@ use std::{collections::BTreeMap, mem, sync::Arc, thread, time::Duration};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep};
 
-/// How often groups that keep the log too long are asked to write anew what they need. A busy one asks by itself.
-const EVERY: Duration = Duration::from_secs(1);
+/// How often groups that pin old segments are asked to rewrite their records. A busy group checks
+/// by itself.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longer records stay where they are: all other groups wait while one sync writes them.
-const LONGEST: usize = 16 << 20;
-/// For the same reason the log may first have so many times their length.
-const TIMES: u64 = 8;
-/// A replica that is only being started again is no reason for a copy.
-const AFTER: Duration = Duration::from_secs(5);
+/// The most bytes copied for one group. All other groups wait for the sync that writes the copy.
+const COPY_BYTES_MAX: usize = 16 << 20;
+/// For the same reason, records are copied only when the log is this many times their size.
+const LOG_TO_COPY_RATIO: u64 = 8;
+/// The delay before a copy, so that a mere restart of a replica does not cause one.
+const COPY_DELAY: Duration = Duration::from_secs(5);
 
-/// Records of so many bytes are copied on a full disk too, where the log has a reserve: that makes room.
-const SHORT: usize = 64 << 10;
-/// Of so many groups they are read at once. All that is read passes through memory.
-const SHORT_AT_ONCE: usize = 512;
-/// The same for longer records.
-const LONG_AT_ONCE: usize = 4;
+/// Up to this many bytes are copied even on a full disk, into the log's reserve, because that frees
+/// space.
+const SMALL_COPY_BYTES: usize = 64 << 10;
+/// The most groups with small records that are read in one pass. The result is held in memory.
+const SMALL_GROUPS_PER_PASS: usize = 512;
+/// The same limit for groups with large records.
+const LARGE_GROUPS_PER_PASS: usize = 4;
 
-/// What the task that keeps the log short needs of a host.
+/// The state of the task that reclaims log space.
 #[derive(Clone)]
-pub(super) struct Reclaiming {
+pub(super) struct Reclaimer {
     pub(super) disk: OpenDisk,
     pub(super) groups: Arc<Groups>,
-    /// None when nothing is kept.
+    /// `None` on an in-memory host.
     pub(super) log: Option<Log>,
 }
 
-/// Where the log is.
+/// The location and segment size of the log.
 #[derive(Clone)]
 pub(super) struct Log {
-    folder: Folder,
-    /// Of each of its files, at most.
+    directory: DataDirectory,
+    /// The maximum size of a segment file.
     segment_bytes: u64,
 }
 
 impl Log {
-    pub(super) fn new(folder: Folder, durability: &Durability) -> Self {
+    pub(super) fn new(directory: DataDirectory, durability: &Durability) -> Self {
         let wanted = match durability {
             Durability::Fsync { options, .. } => options.segment_bytes,
             Durability::Memory => 0,
         };
-        // On a small file system they are shorter.
-        let capacity = folder.files.capacity(&folder.dir).ok().flatten();
+        // The WAL uses smaller segments on a small file system.
+        let capacity = directory.files.capacity(&directory.dir).ok().flatten();
         Self {
-            folder,
+            directory,
             segment_bytes: capacity.map_or(wanted, |capacity| wanted.min(capacity / 64)),
         }
     }
 
-    /// Bytes that its disk can still take, if it reports them.
+    /// Free bytes on the file system, if it reports them.
     fn free(&self) -> Option<u64> {
-        let Folder { files, dir } = &self.folder;
+        let DataDirectory { files, dir } = &self.directory;
         files.free(dir).ok().flatten()
     }
 }
 
-impl Reclaiming {
+impl Reclaimer {
     pub(super) async fn run(self) {
         let mut held_since = SortedMap::new();
         let mut copying: Option<oneshot::Receiver<()>> = None;
         loop {
-            sleep(EVERY).await;
-            let Some(held) = self.ask() else { return };
+            sleep(CHECK_INTERVAL).await;
+            let Some(held) = self.ask_replicas() else {
+                return;
+            };
             held_since.retain(|group, _| held.contains_key(group));
             let mut due = Vec::new();
             for (group, bytes) in held {
                 let since = held_since.entry(group).or_insert_with(Instant::now);
-                if since.elapsed() >= AFTER {
+                if since.elapsed() >= COPY_DELAY {
                     due.push((group, bytes));
                 }
             }
-            // Replicas are asked meanwhile: to read a long log takes long.
+            // Reading a long log is slow, so keep asking the running replicas meanwhile.
             if copying
                 .as_mut()
                 .is_none_or(|done| done.try_recv() != Err(TryRecvError::Empty))
             {
-                copying = self.renew(due);
+                copying = self.start_copying(due);
             }
         }
     }
 
-    /// Asks the replicas. Returns the groups without one whose records are to be copied, with the bytes that these have at
-    /// least; none when the host has ended.
-    fn ask(&self) -> Option<SortedMap<GroupId, usize>> {
+    /// Asks the running replicas to release old records. Returns the stopped groups whose records
+    /// should be copied, each with a lower bound on their size, or `None` after shutdown.
+    fn ask_replicas(&self) -> Option<SortedMap<GroupId, usize>> {
         self.disk.with(|disk| {
             disk.reclaim();
             let Some(log) = &self.log else {
                 return SortedMap::new();
             };
             let mut held = self.groups.stopped();
-            // What a full disk has not written yet cannot be read.
+            // Records that a full disk has not written yet cannot be read back.
             held.retain(|(group, _)| disk.is_held_by(*group) && disk.is_written(*group));
             if !held.is_empty() {
                 let (length, free) = (disk.length(), log.free());
@@ -119,8 +123,8 @@ impl Reclaiming {
         })
     }
 
-    /// Copies what is `due`, or a part of it, on a thread.
-    fn renew(&self, mut due: Vec<(GroupId, usize)>) -> Option<oneshot::Receiver<()>> {
+    /// Starts a thread that copies the records of some or all of the groups that are `due`.
+    fn start_copying(&self, mut due: Vec<(GroupId, usize)>) -> Option<oneshot::Receiver<()>> {
         if due.is_empty() {
             return None;
         }
@@ -133,23 +137,23 @@ impl Reclaiming {
             }
             has_room
         });
-        let (chosen, most) = choose(due);
-        // Others have a replica by now, or the host shuts down.
-        let renewing = chosen
+        let (chosen, bytes_max) = choose(due);
+        // Skip groups that have been started meanwhile, and all groups during shutdown.
+        let copy_guard = chosen
             .into_iter()
-            .filter_map(|group| Renewing::begin(&self.groups, group));
-        let mut renewing: Vec<_> = renewing.collect();
-        // Once more: until then a replica may have run.
+            .filter_map(|group| CopyGuard::begin(&self.groups, group));
+        let mut copy_guard: Vec<_> = copy_guard.collect();
+        // Check again: a replica may have run and written records before the reservation.
         let is_written = |group| self.disk.with(|disk| disk.is_written(group));
-        renewing.retain(|renewing| is_written(renewing.group()) == Some(true));
-        if renewing.is_empty() {
+        copy_guard.retain(|copy_guard| is_written(copy_guard.group()) == Some(true));
+        if copy_guard.is_empty() {
             return None;
         }
         let task = self.clone();
-        // Applications that hang may hold all threads that tokio has for such work.
+        // A dedicated thread, because hung applications may occupy tokio's whole blocking pool.
         let (running, done) = oneshot::channel();
         let copy = move || {
-            task.copy_all(&log, renewing, most);
+            task.copy_all(&log, copy_guard, bytes_max);
             drop((task, running));
         };
         match platform::simulated() {
@@ -164,69 +168,71 @@ impl Reclaiming {
         Some(done)
     }
 
-    /// Waits for the disk. Reads the log once, and of each group no more than `most` bytes.
-    fn copy_all(&self, log: &Log, renewing: Vec<Renewing>, most: usize) {
-        let unread = |renewing: &Renewing| {
+    /// Reads the log once, at most `bytes_max` bytes per group, and copies each group. Blocks on the
+    /// disk.
+    fn copy_all(&self, log: &Log, copy_guard: Vec<CopyGuard>, bytes_max: usize) {
+        let unread = |copy_guard: &CopyGuard| {
             let last = |entry: &mut Entry| entry.records.is_none().then_some(entry.last);
-            Some((renewing.group(), renewing.change(last)?))
+            Some((copy_guard.group(), copy_guard.change(last)?))
         };
-        let unread: BTreeMap<_, _> = renewing.iter().filter_map(unread).collect();
+        let unread: BTreeMap<_, _> = copy_guard.iter().filter_map(unread).collect();
         let (mut read, mut error) = (BTreeMap::new(), None);
         if !unread.is_empty() {
-            let Folder { files, dir } = &log.folder;
-            match read_short_groups(&**files, dir, &unread, most) {
+            let DataDirectory { files, dir } = &log.directory;
+            match read_short_groups(&**files, dir, &unread, bytes_max) {
                 Ok(found) => read = found,
                 Err(why) => error = Some(why.to_string()),
             }
         }
-        for renewing in renewing {
-            let group = renewing.group();
+        for copy_guard in copy_guard {
+            let group = copy_guard.group();
             let found = read.remove(&group).flatten();
             let copied = match &error {
                 Some(why) if unread.contains_key(&group) => Err(why.clone()),
-                _ => self.copy(log, &renewing, found, most),
+                _ => self.copy(log, &copy_guard, found, bytes_max),
             };
-            // After a shutdown the folder may be gone.
+            // After shutdown the directory may be gone, which is not worth reporting.
             if let Err(why) = copied
                 && !self.groups.is_closing()
             {
-                renewing.change(|entry| entry.bytes = None);
+                copy_guard.change(|entry| entry.bytes = None);
                 self.report(group, &why);
             }
         }
     }
 
-    /// Copies the records of one group. `read` are those that are not in memory; none when there are more than `most` bytes.
-    /// Returns why they will never be copied.
+    /// Copies the records of one group. `read` holds them unless they are still in memory or exceed
+    /// `bytes_max` bytes. An error means that they will never be copied.
     fn copy(
         &self,
         log: &Log,
-        renewing: &Renewing,
+        copy_guard: &CopyGuard,
         read: Option<Vec<Recovered>>,
-        most: usize,
+        bytes_max: usize,
     ) -> Result<(), String> {
-        let group = renewing.group();
+        let group = copy_guard.group();
         let look = |entry: &mut Entry| (entry.records.clone(), entry.last, entry.removed);
-        let (in_memory, last, removed) = renewing.change(look);
+        let (in_memory, last, removed) = copy_guard.change(look);
         let is_in_memory = in_memory.is_some();
         let Some(mut records) = in_memory.or(read) else {
-            if most >= LONGEST {
+            if bytes_max >= COPY_BYTES_MAX {
                 return Err(TOO_LONG.into());
             }
-            // They are read with few others, and only if there is room for them.
-            renewing.change(|entry| entry.bytes = Some(most + 1));
+            // Retry in a pass for large records, which reads fewer groups and checks for free
+            // space.
+            copy_guard.change(|entry| entry.bytes = Some(bytes_max + 1));
             return Ok(());
         };
         let removed = removed.max(self.removed(log, group)?);
-        // What a replica that was removed had promised must not come back under new numbers.
+        // The promises of a removed replica must not come back under new LSNs.
         records.retain(|record| record.lsn > removed);
         let bytes = records.iter().map(|record| record.bytes.len()).sum();
-        if bytes > LONGEST {
+        if bytes > COPY_BYTES_MAX {
             return Err(TOO_LONG.into());
         }
-        renewing.change(|entry| entry.bytes = Some(bytes));
-        // Before the disk is taken: a host that shuts down waits for this one, or has ended already.
-        if !renewing.writes() {
+        copy_guard.change(|entry| entry.bytes = Some(bytes));
+        // Before cloning the disk: shutdown either waits for this copy or has already begun.
+        if !copy_guard.writes() {
             return Ok(());
         }
         let Some(disk) = self.disk.with(SharedDisk::clone) else {
@@ -252,7 +258,7 @@ impl Reclaiming {
             lsn = lsn.next();
             record.lsn = lsn;
         }
-        renewing.change(|entry| {
+        copy_guard.change(|entry| {
             entry.last = newest;
             entry.records = is_in_memory.then_some(records);
             entry.is_reported = false;
@@ -260,50 +266,58 @@ impl Reclaiming {
         Ok(())
     }
 
-    /// The newest record that a replica had written that was removed. Or why that is not known.
+    /// The LSN of the last record of the group's removed replicas, according to its `founding`
+    /// file.
     fn removed(&self, log: &Log, group: GroupId) -> Result<Lsn, String> {
-        let founding = log.folder.group(group).founding(group, true);
+        let founding = log.directory.group(group).founding(group, true);
         let founding = founding.map_err(|why| why.to_string())?;
         Ok(founding.removed)
     }
 
-    /// Names the group in the log of the node, once.
+    /// Logs once that the group keeps the WAL from being truncated.
     fn report(&self, group: GroupId, why: &str) {
         let reported = |entry: &mut Entry| mem::replace(&mut entry.is_reported, true);
         if !self.groups.change(group, reported) {
             tracing::error!(
                 group = group.0,
-                "this group has no replica here, and the log grows because of it until the disk is full and all groups stop: \
-                 start the group, or give it up with `Host::remove` ({why})"
+                "this group is not running here and keeps the log from being truncated, so the \
+                 disk will fill and stop all groups: start the group, or remove it with \
+                 `Host::remove` ({why})"
             );
         }
     }
 }
 
-const TOO_LONG: &str = "its records are too long to be copied";
+const TOO_LONG: &str = "its records are too large to be copied";
 const NO_ROOM: &str = "the disk has no room for a copy of its records";
 
-/// Whether records of so many bytes are copied now, in a log of `length` bytes on a disk with `free` ones.
+/// Whether to copy `bytes` of records now, given the log's `length` and the `free` disk space.
 fn is_due(bytes: usize, length: Option<u64>, free: Option<u64>) -> bool {
-    let enough = TIMES.saturating_mul(bytes as u64);
+    let enough = LOG_TO_COPY_RATIO.saturating_mul(bytes as u64);
     length.is_none_or(|length| length >= enough) || free.is_some_and(|free| free < enough)
 }
 
-/// Whether the log takes so many bytes at once. Long records may need another segment, and where there is no room for that,
-/// all groups wait behind them.
+/// Whether the log can take `bytes` without waiting. Large records may need a new segment, and if
+/// there is no space for it, all groups block behind them.
 fn has_room(bytes: usize, free: Option<u64>, segment_bytes: u64) -> bool {
-    bytes <= SHORT || free.is_none_or(|free| free >= segment_bytes + bytes as u64)
+    bytes <= SMALL_COPY_BYTES || free.is_none_or(|free| free >= segment_bytes + bytes as u64)
 }
 
-/// The groups whose records are read next, and how many bytes of each at most: first all that may be short.
+/// Picks the groups for the next pass, and the most bytes to read for each. Groups whose records
+/// may be small go first.
 fn choose(due: Vec<(GroupId, usize)>) -> (Vec<GroupId>, usize) {
-    let (short, long): (Vec<_>, Vec<_>) = due.into_iter().partition(|(_, bytes)| *bytes <= SHORT);
-    let (mut chosen, count, most) = match short.is_empty() {
-        true => (long, LONG_AT_ONCE, LONGEST),
-        false => (short, SHORT_AT_ONCE, SHORT),
+    let (short, long): (Vec<_>, Vec<_>) = due
+        .into_iter()
+        .partition(|(_, bytes)| *bytes <= SMALL_COPY_BYTES);
+    let (mut chosen, count, bytes_max) = match short.is_empty() {
+        true => (long, LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX),
+        false => (short, SMALL_GROUPS_PER_PASS, SMALL_COPY_BYTES),
     };
     chosen.truncate(count);
-    (chosen.into_iter().map(|(group, _)| group).collect(), most)
+    (
+        chosen.into_iter().map(|(group, _)| group).collect(),
+        bytes_max,
+    )
 }
 
 #[cfg(test)]
@@ -318,11 +332,11 @@ mod tests {
         assert!(is_due(0, Some(0), None));
     }
 
-    /// To copy short ones is what gives a full disk room again.
+    /// Copying small records is how a full disk regains space.
     #[test]
     fn long_records_need_room_for_a_segment_and_short_ones_none() {
-        assert!(has_room(SHORT, Some(0), 1 << 20));
-        let long = SHORT + 1;
+        assert!(has_room(SMALL_COPY_BYTES, Some(0), 1 << 20));
+        let long = SMALL_COPY_BYTES + 1;
         let enough = (1 << 20) + long as u64;
         assert!(has_room(long, Some(enough), 1 << 20) && has_room(long, None, 1 << 20));
         assert!(!has_room(long, Some(enough - 1), 1 << 20));
@@ -331,11 +345,16 @@ mod tests {
     #[test]
     fn the_log_is_read_once_for_all_groups_with_short_records() {
         let groups = |bytes: usize| (1..=200).map(move |group| (GroupId(group), bytes));
-        let mixed = groups(0).chain([(GroupId(900), SHORT + 1)]).collect();
-        let (chosen, most) = choose(mixed);
+        let mixed = groups(0)
+            .chain([(GroupId(900), SMALL_COPY_BYTES + 1)])
+            .collect();
+        let (chosen, bytes_max) = choose(mixed);
         assert!(chosen.into_iter().eq((1..=200).map(GroupId)));
-        assert_eq!(most, SHORT);
-        let (chosen, most) = choose(groups(SHORT + 1).collect());
-        assert_eq!((chosen.len(), most), (LONG_AT_ONCE, LONGEST));
+        assert_eq!(bytes_max, SMALL_COPY_BYTES);
+        let (chosen, bytes_max) = choose(groups(SMALL_COPY_BYTES + 1).collect());
+        assert_eq!(
+            (chosen.len(), bytes_max),
+            (LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX)
+        );
     }
 }

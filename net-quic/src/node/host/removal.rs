@@ -1,28 +1,31 @@
-//! Removes a group's replica from a host for good.
+//! Permanently removes a group's replica from a host.
 
 use super::{
     Host,
     groups::{Changing, Entry, GroupState},
     open_disk::OpenDisk,
 };
-use crate::node::{GROUP, StartError, durability::waiting, folder::Folder, pulses::RESERVED};
+use crate::node::{
+    GROUP, StartError, directory::DataDirectory, durability::run_blocking, liveness::RESERVED,
+};
 use consensus_core::GroupId;
 
 impl Host {
-    /// Ends this node's replica of a group, if it runs, and gives it up for good: its records are released and its
-    /// snapshots deleted. The group should have [removed](consensus_core::runtime::Management::remove) the node before.
+    /// Stops this node's replica of a group and removes it permanently: its log records are
+    /// released and its snapshots deleted. [Remove](consensus_core::runtime::Management::remove)
+    /// the node from the group's membership first.
     ///
-    /// The node may take part in the group again later, by a replica that [joins](super::ReplicaSettings::joining): as it has
-    /// forgotten what the removed one had promised, the group has to add it under the identity that it
-    /// [shows](crate::node::RunningNode::disk). Once all nodes have removed a group, its number is used up: found a new one under
-    /// another number.
+    /// The node can return later with a [joining](super::ReplicaSettings::joining) replica. That
+    /// replica has forgotten the promises of the removed one, so the group has to add it under its
+    /// new [identity](crate::node::RunningNode::disk). Once all nodes have removed a group, its ID
+    /// cannot be reused.
     ///
-    /// Once the replica has ended, the removal is carried out even if this future is dropped. Until that is done the group
-    /// cannot be started.
+    /// After the replica has stopped, the removal completes even if this future is dropped. The
+    /// group cannot be started until then.
     ///
     /// # Errors
-    /// [`StartError::Permanent`] for group 0, [`StartError::Running`] while it is being started or removed,
-    /// [`StartError::ShuttingDown`] when the host has ended, and when the disk fails.
+    /// [`StartError::Permanent`] for group 0, [`StartError::Running`] while the group is being
+    /// started or removed, [`StartError::ShuttingDown`] after shutdown, and disk errors.
     pub async fn remove(&self, group: GroupId) -> Result<(), StartError> {
         if group == GROUP || group == RESERVED {
             return Err(StartError::Permanent { group });
@@ -31,7 +34,7 @@ impl Host {
         loop {
             let running = inner.groups.change(group, |entry| match entry.state {
                 GroupState::Changing => Err(StartError::Running { group }),
-                GroupState::Stopped | GroupState::Failed(_) if !entry.is_renewed => {
+                GroupState::Stopped | GroupState::Failed(_) if !entry.is_being_copied => {
                     entry.state = GroupState::Changing;
                     Ok(None)
                 }
@@ -48,24 +51,33 @@ impl Host {
         if !is_written.ok_or(StartError::ShuttingDown { group })? {
             return Err(StartError::Unwritten { group });
         }
-        let folder = inner.folder.as_ref().map(|folder| folder.group(group));
+        let directory = inner
+            .directory
+            .as_ref()
+            .map(|directory| directory.group(group));
         let disk = inner.disk.clone();
-        waiting(move || give_up(changing, disk, folder)).await
+        run_blocking(move || delete_replica(changing, disk, directory)).await
     }
 }
 
-/// Deletes what a group has here. Waits for the disk.
+/// Deletes a group's data. Blocks on the disk.
 ///
-/// `changing` comes first, so it is dropped last: a host that shuts down waits for that, and then closes the disk.
-fn give_up(changing: Changing, disk: OpenDisk, folder: Option<Folder>) -> Result<(), StartError> {
+/// `changing` is the first parameter so that it is dropped last: shutdown waits for the guard and
+/// then closes the disk.
+fn delete_replica(
+    changing: Changing,
+    disk: OpenDisk,
+    directory: Option<DataDirectory>,
+) -> Result<(), StartError> {
     let (last, transfers) = changing.change(|entry| (entry.last, entry.transfers.clone()));
-    if let Some(folder) = &folder {
+    if let Some(directory) = &directory {
         if let Some(transfers) = transfers {
             transfers.wait_until_written();
         }
-        folder.remove(last)?;
+        directory.remove(last)?;
     }
-    // The folder says already that they are void, should a crash undo this, or the host have ended.
+    // The `founding` file already marks the records as void, so it is safe if a crash undoes this
+    // release or the host has shut down.
     disk.with(|disk| disk.release(changing.group(), last.next()));
     changing.change(|entry| {
         *entry = Entry {

@@ -4,7 +4,7 @@ use super::{
     Host, Inner,
     disks::MemberDisks,
     groups::{Changing, Control, GroupState},
-    identity::{AddressedArrivals, AddressedPeers, ReplicaIdentity, identity},
+    identity::{AddressedInbox, AddressedPeers, ReplicaIdentity, identity},
     settings::ReplicaSettings,
 };
 use crate::node::assembly::{MakeService, any_service, replica_service};
@@ -13,15 +13,15 @@ use crate::{
     node::{
         GROUP, LogProtocol, ReplicaNode, RunningNode, StartError,
         assembly::{Assembly, Ended},
-        cluster_settings, draw,
-        durability::waiting,
-        founding::{self, Found, Kept, Said},
-        pulses::RESERVED,
-        replica, session_limit,
+        cluster_settings,
+        durability::run_blocking,
+        founding::{self, BootstrapFile, DiskState, ExpectedBootstrap},
+        liveness::RESERVED,
+        random_u64, replica, session_limit,
     },
     transport::{
         host_peers::HostPeers,
-        snapshots::{Asks, SessionLimit},
+        snapshots::{LimitQuery, SessionLimit},
     },
 };
 use consensus_core::{
@@ -33,36 +33,38 @@ use consensus_core::{
 };
 use std::sync::Arc;
 
-/// A start that has begun.
-struct Begun {
+/// A group that has been reserved for starting a replica.
+struct PendingStart {
     changing: Changing,
-    /// Those that were found when the log was opened. None when they have to be read.
+    /// Records recovered when the log was opened. `None` if they have to be read from disk.
     records: Option<Vec<Recovered>>,
     last: Lsn,
 }
 
-/// What a replica finds on its disk.
-struct Claimed {
+/// The stored state from which a replica starts.
+struct ReplicaStorage {
     records: GroupRecords,
     removed: Lsn,
-    /// None where nothing is kept.
-    kept: Option<(Kept, SnapshotStore)>,
+    /// `None` on an in-memory host.
+    kept: Option<(BootstrapFile, SnapshotStore)>,
 }
 
-/// Keeps what is known of a replica that has ended. Until then the host goes on, even if its handle has been dropped.
+/// Waits for a replica to stop, and updates its entry. Keeps the host alive until then, even if the
+/// host's handle has been dropped.
 async fn follow(ended: Ended, inner: Arc<Inner>, group: GroupId) {
     let ended = ended.await;
     if let Err(why) = &ended {
         tracing::error!(group = group.0, "a replica has stopped: {why}");
     }
-    inner.place.endpoint.forget(group);
-    inner.pulses.interrupted(group);
+    inner.node_context.endpoint.forget(group);
+    inner.liveness.interrupted(group);
     let last = inner.disk.with(|disk| disk.last(group)).flatten();
     let last = last.unwrap_or_default();
     let groups = Arc::clone(&inner.groups);
-    // Before the change: a host that shuts down waits for that, and then closes the disk.
+    // Release the host before updating the entry: shutdown waits for that update and then closes
+    // the disk.
     if let Some(host) = Arc::into_inner(inner) {
-        // This was the last replica, and the handle has been dropped. To close the disk takes a while.
+        // This was the last replica, and the host's handle is gone. Closing the disk blocks.
         close_aside(host).await;
     }
     groups.change(group, |entry| {
@@ -73,17 +75,17 @@ async fn follow(ended: Ended, inner: Arc<Inner>, group: GroupId) {
 }
 
 impl Host {
-    /// Starts a replica of a replicated state machine around `machine`, while others run. Keep what is returned: the
-    /// replica stops when it is dropped.
+    /// Starts a replica of the state machine `machine`. The replica stops when the returned node is
+    /// dropped.
     ///
     /// Take `limits` from [`ClusterDir::log_limits`](crate::ClusterDir::log_limits). For a node with
     /// one group, use [`ClusterDir::start`](crate::ClusterDir::start).
     ///
-    /// A command has to fit into a message between nodes: longer ones than
-    /// [`frame_bytes_max`](crate::Limits::frame_bytes_max) allows are refused, whatever `limits` says.
+    /// A command has to fit into one message between nodes. Commands that exceed
+    /// [`frame_bytes_max`](crate::Limits::frame_bytes_max) are rejected regardless of `limits`.
     ///
     /// # Errors
-    /// [`StartError`]. Other replicas are not concerned.
+    /// [`StartError`]. Other replicas are not affected.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -94,17 +96,28 @@ impl Host {
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
         let inner = &self.inner;
-        let limits = replica::fitting(limits, inner.frame_bytes_max, &inner.durability);
-        let folder = inner.folder.as_ref();
-        let folder = folder.map(|root| root.group(settings.group));
-        // Founders do not ask: a host may found thousands of groups at once, and each would lose its first messages meanwhile.
-        let asks = settings.joins.then_some(Asks::Everyone);
-        let begun = session_limit::begin(folder.clone(), asks, inner.place.node, machine, limits);
-        let (service, watch, begun) = begun.await?;
-        let (announcer, group) = (begun.announcer(), settings.group);
-        let node = self.start_limited(settings, begun.limit(), replica_service(service, folder));
+        let limits = replica::fitted_limits(limits, inner.frame_bytes_max, &inner.durability);
+        let directory = inner.directory.as_ref();
+        let directory = directory.map(|root| root.group(settings.group));
+        // Initial members do not ask their peers for the session limit. A host may bootstrap
+        // thousands of groups at a time, and each would drop its first messages while waiting.
+        let asks = settings.joins.then_some(LimitQuery::Everyone);
+        let pending = session_limit::begin(
+            directory.clone(),
+            asks,
+            inner.node_context.node,
+            machine,
+            limits,
+        );
+        let (service, watch, pending) = pending.await?;
+        let (announcer, group) = (pending.announcer(), settings.group);
+        let node = self.start_limited(
+            settings,
+            pending.limit(),
+            replica_service(service, directory),
+        );
         let node = node.await?;
-        begun.settle(node.transfers.as_ref(), &watch);
+        pending.settle(node.transfers.as_ref(), &watch);
         announcer.start(&node.endpoint, group, &watch);
         Ok(ReplicaNode { node, watch })
     }
@@ -127,7 +140,7 @@ impl Host {
             .await
     }
 
-    /// The same for a service with a limit of sessions.
+    /// Starts a replica whose service may have a session limit.
     async fn start_limited<A: Runnable>(
         &self,
         settings: ReplicaSettings<A>,
@@ -140,14 +153,14 @@ impl Host {
         }
         let protocol = A::NAME;
         let founders = settings.founders.iter().copied().collect();
-        let begun = self.begin(group).await?;
-        let (changing, running) = self.assemble(settings, begun, limit, service).await?;
+        let pending = self.begin(group).await?;
+        let (changing, running) = self.assemble(settings, pending, limit, service).await?;
         let control = Control {
             stop: Arc::new(running.running.stopper()),
             handle: running.handle().clone(),
             watch: running.running.watch(),
             #[cfg(feature = "monitor")]
-            inspected: Arc::clone(&running.inspected),
+            status_source: Arc::clone(&running.status_source),
         };
         let groups = &self.inner.groups;
         let is_late = changing.change(|entry| {
@@ -157,30 +170,33 @@ impl Host {
             groups.is_closing()
         });
         changing.runs();
-        // Its group may rest without it. A learner finds no leader by itself, and a voter would begin an election.
-        self.inner.pulses.interrupted(group);
+        // The group may have quiesced without this replica, so wake it. Otherwise a learner would
+        // never find the leader, and a voter would start an election.
+        self.inner.liveness.interrupted(group);
         self.follow(Box::pin(running.running.ended()), group);
         match is_late {
-            // The host waits for its end, which begins when it is dropped here.
+            // Dropping `running` stops the replica, which shutdown waits for.
             true => Err(StartError::ShuttingDown { group }),
             false => Ok(running),
         }
     }
 
     fn follow(&self, ended: Ended, group: GroupId) {
-        // Not a task of the endpoint: the end has to be seen when that closes too.
+        // Not an endpoint task, because it must see the replica stop even after the endpoint has
+        // closed.
         tokio::spawn(follow(ended, Arc::clone(&self.inner), group));
     }
 
-    /// Takes a group for a start. A replica that has just ended is no obstacle, even if its entry does not say so yet.
-    async fn begin(&self, group: GroupId) -> Result<Begun, StartError> {
+    /// Reserves a group for a start. If the previous replica has stopped but its entry is not
+    /// updated yet, or the records are being copied, waits instead of failing.
+    async fn begin(&self, group: GroupId) -> Result<PendingStart, StartError> {
         let groups = &self.inner.groups;
         loop {
-            let begun = groups.change(group, |entry| {
+            let pending = groups.change(group, |entry| {
                 if groups.is_closing() {
                     return Err(StartError::ShuttingDown { group });
                 }
-                if entry.is_renewed {
+                if entry.is_being_copied {
                     return Ok(None);
                 }
                 match &entry.state {
@@ -198,9 +214,9 @@ impl Host {
                 (entry.bytes, entry.is_reported) = (Some(0), false);
                 Ok(Some((entry.records.take(), entry.last)))
             })?;
-            if let Some((records, last)) = begun {
+            if let Some((records, last)) = pending {
                 let changing = Changing::new(groups, group);
-                return Ok(Begun {
+                return Ok(PendingStart {
                     changing,
                     records,
                     last,
@@ -213,17 +229,17 @@ impl Host {
     async fn assemble<A: Runnable>(
         &self,
         settings: ReplicaSettings<A>,
-        begun: Begun,
+        pending: PendingStart,
         limit: Arc<SessionLimit>,
         service: impl MakeService<A>,
     ) -> Result<(Changing, RunningNode<A>), StartError> {
-        let Begun {
+        let PendingStart {
             mut changing,
             records,
             last,
-        } = begun;
+        } = pending;
         let inner = &self.inner;
-        let (node, group, joins) = (inner.place.node, settings.group, settings.joins);
+        let (node, group, joins) = (inner.node_context.node, settings.group, settings.joins);
         let mut members = settings.founders;
         let was_founder = joins && members.remove(&node);
         let may_start = match joins {
@@ -238,60 +254,61 @@ impl Host {
             return Err(StartError::Members { node, source: None });
         }
         let mut options = settings.runtime;
-        options.seed = draw()?;
-        let said = Said {
+        options.seed = random_u64()?;
+        let expected = ExpectedBootstrap {
             protocol: A::NAME,
             founders: members.clone(),
         };
-        let (task, claims) = (Arc::clone(inner), said.clone());
-        let claiming = waiting(move || {
-            let claimed = task.claim((group, joins), &claims, records, last);
-            // Before the group is free: a host that shuts down waits for that, and then closes the disk.
+        let (task, claims) = (Arc::clone(inner), expected.clone());
+        let loading = run_blocking(move || {
+            let loaded = task.load_storage((group, joins), &claims, records, last);
+            // Drop the host before the guard: shutdown waits for the guard and then closes the
+            // disk.
             drop(task);
-            Ok((changing, claimed?))
+            Ok((changing, loaded?))
         });
-        let claimed;
-        (changing, claimed) = claiming.await?;
-        let Claimed {
+        let loaded;
+        (changing, loaded) = loading.await?;
+        let ReplicaStorage {
             records,
             removed,
             kept,
-        } = claimed;
-        let endpoint = &inner.place.endpoint;
-        let founders = said.founders.others(node);
+        } = loaded;
+        let endpoint = &inner.node_context.endpoint;
+        let founders = expected.founders.others(node);
         let mut founding_disks = inner
-            .disks_met
-            .founding(founders, endpoint.connected_later());
+            .peer_disks
+            .founding(founders, endpoint.weak_connected_disks());
         let mut snapshots = None;
         if let Some((mut founding, store)) = kept {
             let durable = if last > removed { last } else { Lsn::ZERO };
-            limit.has_begun(durable);
-            let found = Found {
+            limit.keep_if_used(durable);
+            let found = DiskState {
                 node,
                 disk: inner.disk_id,
-                boot: inner.place.boot,
+                boot: inner.node_context.boot,
                 durable,
                 records: &records,
                 joined: joins,
                 others: founding_disks,
             };
-            let judged = founding.judge(
-                &said,
-                &|said, found| founding::founders::<A>(said, &settings.protocol, found),
+            let updated = founding.validate_start(
+                &expected,
+                &|expected, found| founding::founders::<A>(expected, &settings.protocol, found),
                 &found,
             )?;
-            let named = judged.as_ref().map(|judged| &judged.disks);
+            let named = updated.as_ref().map(|updated| &updated.disks);
             founding_disks = named.unwrap_or(founding.disks()).clone();
-            if let Some(judged) = judged {
-                let written = waiting(move || founding.write(judged).map(|()| changing));
+            if let Some(updated) = updated {
+                let written = run_blocking(move || founding.write(updated).map(|()| changing));
                 changing = written.await?;
             }
             snapshots = Some(store);
         }
-        let met = &inner.disks_met;
-        if met.follow(group, founding_disks, endpoint.connected_later()) {
+        let met = &inner.peer_disks;
+        if met.follow(group, founding_disks, endpoint.weak_connected_disks()) {
             let met = Arc::clone(met);
-            let kept = waiting(move || {
+            let kept = run_blocking(move || {
                 met.keep(Some(group));
                 Ok(changing)
             });
@@ -308,8 +325,8 @@ impl Host {
         let id = identity(inner.disk_id, removed);
         let own_disk = match joins {
             false => OwnDisk::initial(id),
-            // Only the first group may add a new node without a disk ID, as a node without a host
-            // can be added to it. The messages of other groups name the replica that they are for.
+            // Only group 0 may add a new node without a disk ID, because single-group nodes can
+            // join it. Messages of other groups name the replica that they are meant for.
             true if group == GROUP && !was_founder => {
                 OwnDisk::replacement(id).or_unnamed_from(Index(1))
             }
@@ -326,23 +343,23 @@ impl Host {
             reports,
             snapshots,
         };
-        let place = inner.place.clone();
+        let node_context = inner.node_context.clone();
         let disks = MemberDisks {
             group,
-            connected: endpoint.disks_later(),
-            met: Arc::clone(&inner.disks_met),
+            connected: endpoint.weak_last_disks(),
+            met: Arc::clone(&inner.peer_disks),
         };
         let replica_identity = Arc::new(ReplicaIdentity::new(node, own_disk, removed, disks));
         let transport: Box<dyn runtime::Transport<A::Message>> = if group == GROUP {
-            let arrivals = FirstGroupArrivals {
+            let arrivals = GroupZeroInbox {
                 inbox: inbox.clone(),
                 identity: Arc::clone(&replica_identity),
-                claims: endpoint.claims_later().into(),
+                claims: endpoint.weak_claims().into(),
             };
             let transport = endpoint.peers::<A::Message>(group, limit.admit(arrivals));
             Box::new(transport)
         } else {
-            let arrivals = AddressedArrivals {
+            let arrivals = AddressedInbox {
                 inbox: inbox.clone(),
                 identity: Arc::clone(&replica_identity),
             };
@@ -352,7 +369,7 @@ impl Host {
             };
             Box::new(transport)
         };
-        let started = replica.run(settings.protocol, place, inbox, transport, service);
+        let started = replica.run(settings.protocol, node_context, inbox, transport, service);
         if let Ok((running, _)) = &started {
             replica_identity.follow(running.running.rosters(), running.running.group());
         }
@@ -361,33 +378,33 @@ impl Host {
             endpoint.follow(running.running.group());
             endpoint.follow_leader(running.running.watch().led());
         } else {
-            let met = Arc::clone(&inner.disks_met);
+            let met = Arc::clone(&inner.peer_disks);
             let founder = Box::new(move |node| met.founder(group, node));
             endpoint.follow_other(group, running.running.group(), founder);
         }
-        calls.serve_group(endpoint, &running.inspected);
+        calls.serve_group(endpoint, &running.status_source);
         Ok((changing, running))
     }
 }
 
 impl Inner {
-    /// Reads what a replica needs from its disk, and checks whether it may start with that. Waits for the disk.
-    fn claim(
+    /// Reads a replica's stored state and checks that it may start from it. Blocks on the disk.
+    fn load_storage(
         &self,
         (group, joins): (GroupId, bool),
-        said: &Said,
+        expected: &ExpectedBootstrap,
         records: Option<Vec<Recovered>>,
         last: Lsn,
-    ) -> Result<Claimed, StartError> {
-        let forgets = |removed| match removed > Lsn::ZERO && !joins {
+    ) -> Result<ReplicaStorage, StartError> {
+        let check_not_removed = |removed| match removed > Lsn::ZERO && !joins {
             true => Err(StartError::Removed { group }),
             false => Ok(removed),
         };
-        let Some(root) = &self.folder else {
-            return Ok(Claimed {
+        let Some(root) = &self.directory else {
+            return Ok(ReplicaStorage {
                 records: GroupRecords::default(),
-                // Whatever a replica had promised is gone with it.
-                removed: forgets(last)?,
+                // An in-memory replica that has stopped has lost its promises, like a removed one.
+                removed: check_not_removed(last)?,
                 kept: None,
             });
         };
@@ -401,34 +418,34 @@ impl Inner {
                 None => wal::read_group(&*root.files, &root.dir, group, last)?.into(),
             },
         };
-        let folder = root.group(group);
-        let founding = Kept::check(&folder, (group, last > Lsn::ZERO), said)?;
-        folder.make()?;
-        let removed = forgets(founding.removed())?;
-        if founding.is_given_up() {
-            // A removal that failed has left them.
-            folder.remove_snapshots()?;
+        let directory = root.group(group);
+        let founding = BootstrapFile::check(&directory, (group, last > Lsn::ZERO), expected)?;
+        directory.make()?;
+        let removed = check_not_removed(founding.removed())?;
+        if founding.is_tombstone() {
+            // An interrupted removal may have left snapshots behind.
+            directory.remove_snapshots()?;
         }
         records.skip_through(removed);
-        Ok(Claimed {
+        Ok(ReplicaStorage {
             records,
             removed,
-            kept: Some((founding, folder.snapshots(self.cluster)?)),
+            kept: Some((founding, directory.snapshots(self.cluster)?)),
         })
     }
 }
 
-/// Receives the messages of the first group on a host. Never waits: all groups share the streams.
+/// Receives the messages of group 0 on a host. Never waits, because all groups share the streams.
 ///
-/// Nodes without a host take part in this group too, so its messages name no replica. The sender's
-/// claim is that of its connection.
-struct FirstGroupArrivals<M> {
+/// Single-group nodes also take part in this group, so its messages name no replica. The sender's
+/// claim comes from its connection's hello.
+struct GroupZeroInbox<M> {
     inbox: Inbox<M>,
     identity: Arc<ReplicaIdentity>,
     claims: Arc<dyn Fn(NodeId) -> Option<Claim> + Send + Sync>,
 }
 
-impl<M> Clone for FirstGroupArrivals<M> {
+impl<M> Clone for GroupZeroInbox<M> {
     fn clone(&self) -> Self {
         Self {
             inbox: self.inbox.clone(),
@@ -438,7 +455,7 @@ impl<M> Clone for FirstGroupArrivals<M> {
     }
 }
 
-impl<M: Wire + Send + 'static> Inbound<M> for FirstGroupArrivals<M> {
+impl<M: Wire + Send + 'static> Inbound<M> for GroupZeroInbox<M> {
     async fn receive(&self, from: NodeId, message: M, bytes: usize) {
         let claim = (self.claims)(from).filter(|_| self.identity.is_announced());
         if claim.is_some_and(|claim| self.identity.admits(from, &claim)) {

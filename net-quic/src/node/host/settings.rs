@@ -18,30 +18,31 @@ use std::{
 /// The settings of a [`Host`](super::Host).
 #[non_exhaustive]
 pub struct HostSettings {
-    /// The cluster; must be what `identity` names.
+    /// The cluster ID. Must match `identity`.
     pub cluster: ClusterId,
-    /// Which node; must be what `identity` names.
+    /// This node's ID. Must match `identity`.
     pub node: NodeId,
     /// Certificate, key and trusted authorities.
     pub identity: Identity,
-    /// Where the nodes are that share groups with this one, and this node. The logs of the groups know further ones,
-    /// with their addresses as their contexts (see [`member`](crate::member)).
+    /// The addresses of this node and of the nodes that share groups with it. Further addresses
+    /// come from the member contexts in the groups' logs (see [`member`](crate::member)).
     pub nodes: BTreeMap<NodeId, SocketAddr>,
-    /// Where to listen, if that is not this node's address among the nodes. Port 0 lets the operating system choose.
+    /// The listen address, if it differs from this node's entry in `nodes`. Port 0 picks a free
+    /// port.
     pub listen: Option<SocketAddr>,
-    /// What survives a crash.
+    /// Whether and where the log is persisted.
     pub durability: Durability,
-    /// What the log is kept on: the operating system's files, unless a test wants some that fail.
+    /// The file system of the log. Tests can replace it to inject faults.
     pub files: Arc<dyn FileSystem>,
-    /// Bounds of the network.
+    /// Transport limits.
     pub limits: Limits,
-    /// Emulated links, when wanted.
+    /// Network emulation, if any.
     pub link: Option<LinkControl>,
 }
 
 impl HostSettings {
-    /// Defaults for everything that has one. Nothing survives a crash until `durability` says so: the operator has
-    /// to name a folder.
+    /// Creates settings with default values. The default is in-memory: set `durability` to a data
+    /// directory to survive a crash.
     #[must_use]
     pub fn new(
         cluster: ClusterId,
@@ -77,23 +78,24 @@ impl fmt::Debug for HostSettings {
 /// The settings of one replica on a [`Host`](super::Host).
 #[non_exhaustive]
 pub struct ReplicaSettings<A: Runnable> {
-    /// The group: any number below 2³² - 1. Group 0 is the one that clients mean who name none, and that a node
-    /// without a host has.
+    /// The group ID, below 2³² - 1. Group 0 is the default group of clients, and the only group of
+    /// a single-group node.
     pub group: GroupId,
-    /// The nodes that founded the group: the same at every start of every replica.
+    /// The initial members. Must be the same at every start of every replica.
     pub founders: BTreeSet<NodeId>,
-    /// Whether the group has added this replica later, or will: then its log names it by the disk id that the running
-    /// replica [shows](crate::node::RunningNode::disk). Default: this node founded the group.
+    /// True if this replica is added after bootstrap. The group then lists it under the
+    /// [disk ID](crate::node::RunningNode::disk) of the running replica. Default: false.
     pub joins: bool,
-    /// Options of the whole group.
+    /// Protocol options, shared by the whole group.
     pub protocol: A::Options,
-    /// Limits and options of the runtime. The defaults are for many replicas on few processors: the application runs
-    /// on a task of its own, and a replica that has nothing to do sleeps at once. The seed is replaced by a drawn one.
+    /// Runtime limits and options. The defaults suit many replicas on few cores: the application
+    /// runs on its own task, and an idle replica sleeps without polling. The seed is replaced by a
+    /// random one.
     pub runtime: runtime::Options,
 }
 
 impl<A: Runnable> ReplicaSettings<A> {
-    /// Defaults for everything that has one.
+    /// Creates default settings for an initial member.
     #[must_use]
     pub fn new(group: GroupId, founders: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
@@ -110,7 +112,7 @@ impl<A: Runnable> ReplicaSettings<A> {
         }
     }
 
-    /// The same for a node that the group adds later.
+    /// Creates default settings for a replica that is added after bootstrap.
     #[must_use]
     pub fn joining(group: GroupId, founders: impl IntoIterator<Item = NodeId>) -> Self {
         Self {

@@ -1,12 +1,12 @@
-//! A node's numbers in Prometheus' text format. Names follow its conventions: base units, `_total` for what only
-//! grows, one name for what can be added up.
+//! Renders a node's metrics in the Prometheus text format. Names follow its conventions: base
+//! units, `_total` for counters, and one name for values that can be summed.
 
-use super::{Common, Replica, Shown};
+use super::{Common, Observation, Replica};
 use crate::{
     Stats,
     node::{
         GroupState, HostedGroup,
-        inspect::{Inspected, last_and_committed},
+        inspect::{StatusSource, last_and_committed},
     },
 };
 use consensus_core::platform;
@@ -26,23 +26,23 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// All of them.
-pub(super) fn text(shown: Shown, durations: Option<&Histogram>) -> String {
+/// Renders all metrics.
+pub(super) fn text(observation: Observation, durations: Option<&Histogram>) -> String {
     let mut registry = Registry::with_prefix("consensus");
     if let Some(durations) = durations {
-        let help = "Time from a client's call to its result, at the node that carried it out";
+        let help = "Latency of completed client requests, measured at the node that executed them";
         registry.register("call_duration_seconds", help, durations.clone());
     }
-    registry.register_collector(Box::new(Numbers(shown)));
+    registry.register_collector(Box::new(NodeCollector(observation)));
     let mut text = String::new();
-    // A string takes everything.
+    // Writing to a `String` cannot fail.
     let _ = encode(&mut text, &registry);
     text
 }
 
-struct Numbers(Shown);
+struct NodeCollector(Observation);
 
-impl fmt::Debug for Numbers {
+impl fmt::Debug for NodeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Numbers")
     }
@@ -74,12 +74,12 @@ struct Metric {
     samples: Vec<(Labels, Number)>,
 }
 
-/// Metrics in the order in which they came up first. The format wants all samples of one together, and groups add
-/// theirs one after another.
+/// Metrics in order of first use. The format requires each metric's samples to be contiguous, but
+/// groups add theirs one after another.
 #[derive(Default)]
 struct Page {
     metrics: Vec<Metric>,
-    /// Whose samples are being added, where there may be several.
+    /// On a host, the group whose samples are being added.
     group: Option<GroupId>,
 }
 
@@ -180,7 +180,7 @@ fn seconds(nanoseconds: u64) -> f64 {
     Duration::from_nanos(nanoseconds).as_secs_f64()
 }
 
-impl Collector for Numbers {
+impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page::default();
         for (group, replica) in &self.0.replicas {
@@ -203,7 +203,7 @@ impl Collector for Numbers {
 
 const DISK_SYNCS: &str = "Syncs of the log on disk";
 
-/// A group whose replica has ended shows nothing else any more, and must not be missed for that.
+/// A stopped replica exports no other metrics, so these gauges make it visible.
 fn groups(page: &mut Page, groups: &[HostedGroup]) {
     let each = |of: fn(&GroupState) -> bool| {
         let groups = groups.iter();
@@ -217,13 +217,13 @@ fn groups(page: &mut Page, groups: &[HostedGroup]) {
         each(|state| *state == GroupState::Running),
     );
     page.gauges(
-        ("group_failed", "1 when it stopped by itself"),
+        ("group_failed", "1 if the replica has stopped with an error"),
         each(|state| matches!(state, GroupState::Failed(_))),
     );
 }
 
-/// What each group has of its own.
-fn replica(page: &mut Page, node: &Inspected, has_disk: bool) {
+/// Adds the per-group metrics.
+fn replica(page: &mut Page, node: &StatusSource, has_disk: bool) {
     let status = node.watch.status();
     page.gauges(
         (
@@ -238,7 +238,7 @@ fn replica(page: &mut Page, node: &Inspected, has_disk: bool) {
             Number::Whole(1),
         )],
     );
-    // Any other node goes on naming the last leader that it has heard of, also when there is none.
+    // A node that takes no part in elections keeps naming the last leader, even if there is none.
     if node.is_led {
         page.gauge(
             "leader_known",
@@ -256,7 +256,7 @@ fn replica(page: &mut Page, node: &Inspected, has_disk: bool) {
         "1 while the node's disk is full and it accepts no writes",
         u64::from(status.disk_full),
     );
-    // A node that was removed would count as one that falls behind, for ever.
+    // A removed node would appear to lag forever.
     if let Some(view) = status.log.as_ref().filter(|_| !node.is_removed()) {
         log(page, view, node.watch.counts().applied);
     }
@@ -269,7 +269,7 @@ fn replica(page: &mut Page, node: &Inspected, has_disk: bool) {
     divergence(page, node);
 }
 
-/// What the groups of a node have in common.
+/// Adds the node-wide metrics.
 fn node(page: &mut Page, node: &Common, replicas: &[Replica]) {
     page.gauge(
         "starts",
@@ -280,7 +280,7 @@ fn node(page: &mut Page, node: &Common, replicas: &[Replica]) {
     let until = until.duration_since(SystemTime::UNIX_EPOCH);
     page.gauge(
         "certificate_expiry_timestamp_seconds",
-        "When the node's certificate ends",
+        "When the node's certificate expires",
         until.unwrap_or_default().as_secs(),
     );
     peers(page, node, replicas);
@@ -302,7 +302,7 @@ fn log(page: &mut Page, view: &LogView, applied: u64) {
     );
     page.gauge(
         "log_applied_index",
-        "The last entry that the state has",
+        "The last entry applied to the state machine",
         applied,
     );
     page.gauge(
@@ -312,7 +312,7 @@ fn log(page: &mut Page, view: &LogView, applied: u64) {
     );
 }
 
-fn members(page: &mut Page, node: &Inspected, log: Option<&LogView>) {
+fn members(page: &mut Page, node: &StatusSource, log: Option<&LogView>) {
     if let Some(group) = &*node.group.borrow() {
         page.gauges(
             ("members", "Members of the group, as the node knows"),
@@ -322,14 +322,14 @@ fn members(page: &mut Page, node: &Inspected, log: Option<&LogView>) {
             ],
         );
     }
-    // Only the leader knows how far the others are.
+    // Only the leader knows its peers' progress.
     let Some(view) = log.filter(|view| view.role == LogRole::Leader) else {
         return;
     };
     page.gauges(
         (
             "peer_lag_entries",
-            "Entries that the peer has not confirmed yet; told by the leader",
+            "Entries that the peer has not acknowledged yet; exported by the leader",
         ),
         view.peers.iter().map(|peer| {
             label(
@@ -341,7 +341,7 @@ fn members(page: &mut Page, node: &Inspected, log: Option<&LogView>) {
     );
 }
 
-fn transactions(page: &mut Page, node: &Inspected) {
+fn transactions(page: &mut Page, node: &StatusSource) {
     let counts = node.watch.counts();
     page.gauge(
         "transactions_in_doubt",
@@ -350,17 +350,17 @@ fn transactions(page: &mut Page, node: &Inspected) {
     );
     page.gauge(
         "oldest_in_doubt_seconds",
-        "How long the oldest of them has waited",
+        "Age of the oldest in-doubt transaction",
         seconds(counts.in_doubt_ns),
     );
     page.gauge(
         "heuristic_damage",
-        "Decisions by hand that were wrong and that no operator has acknowledged",
+        "Heuristic decisions that were wrong and that no operator has acknowledged",
         counts.damage,
     );
     page.gauge(
         "oldest_unconfirmed_seconds",
-        "How long an outcome that this node has decided waits for a participant to carry it out",
+        "How long an outcome that this node has decided has waited for a participant to apply it",
         seconds(counts.unconfirmed_ns),
     );
     page.gauge(
@@ -372,8 +372,8 @@ fn transactions(page: &mut Page, node: &Inspected) {
 
 fn peers(page: &mut Page, node: &Common, replicas: &[Replica]) {
     let mut known = BTreeSet::new();
-    // The operator's list of nodes still names founders that all groups have removed. It counts only where a service reports
-    // no members.
+    // The configured node list still names initial members that all groups have removed. Use it
+    // only if some service reports no membership.
     let mut says_all = !replicas.is_empty();
     for (_, replica) in replicas.iter().filter(|(_, one)| !one.is_removed()) {
         match &*replica.group.borrow() {
@@ -396,26 +396,19 @@ fn peers(page: &mut Page, node: &Common, replicas: &[Replica]) {
             .map(|peer| label("peer", peer, u64::from(node.connected.contains(peer)))),
     );
     page.gauges(
-        (
-            "peer_round_trip_seconds",
-            "Time of a packet to the peer and back",
-        ),
+        ("peer_round_trip_seconds", "Round-trip time to the peer"),
         node.round_trips
             .iter()
             .map(|(peer, time)| label("peer", peer, time.as_secs_f64())),
     );
 }
 
-fn driver(page: &mut Page, node: &Inspected, has_disk: bool) {
+fn driver(page: &mut Page, node: &StatusSource, has_disk: bool) {
     let counts = node.watch.counts();
-    page.gauge(
-        "calls_open",
-        "Calls that the node works on",
-        counts.calls_open,
-    );
+    page.gauge("calls_open", "Requests in flight", counts.calls_open);
     page.gauge(
         "disk_backlog_bytes",
-        "Bytes on their way to the disk",
+        "Bytes waiting to be written to disk",
         counts.disk_backlog,
     );
     page.gauge(
@@ -435,11 +428,11 @@ fn driver(page: &mut Page, node: &Inspected, has_disk: bool) {
         "Events that wait for the application",
         counts.events_waiting,
     );
-    page.counter("calls", "Calls taken", counts.calls);
-    page.counter("answers", "Calls answered", counts.answers);
+    page.counter("calls", "Requests accepted", counts.calls);
+    page.counter("answers", "Responses sent", counts.answers);
     page.counter(
         "calls_refused_busy",
-        "Calls refused because a bound was reached",
+        "Requests rejected because a limit was reached",
         counts.refused_busy,
     );
     page.counter(
@@ -449,7 +442,7 @@ fn driver(page: &mut Page, node: &Inspected, has_disk: bool) {
     );
     page.counter(
         "log_record_bytes",
-        "Bytes of those records",
+        "Bytes of records written to the log on disk",
         counts.record_bytes,
     );
     if has_disk {
@@ -457,7 +450,7 @@ fn driver(page: &mut Page, node: &Inspected, has_disk: bool) {
     }
     page.counter(
         "messages_dropped",
-        "Messages that a full inbox has pushed out",
+        "Messages dropped because the inbox was full",
         counts.messages_dropped,
     );
     let stages = [
@@ -474,13 +467,13 @@ fn driver(page: &mut Page, node: &Inspected, has_disk: bool) {
         stages.map(|(stage, time, _)| label("stage", stage, seconds(time))),
     );
     page.counters(
-        ("stage_samples", "Calls sampled for that"),
+        ("stage_samples", "Requests sampled per stage"),
         stages.map(|(stage, _, count)| label("stage", stage, count)),
     );
 }
 
 /// Absent before the first comparison: an unchecked state must not look like a correct one.
-fn divergence(page: &mut Page, node: &Inspected) {
+fn divergence(page: &mut Page, node: &StatusSource) {
     let checksums = node.checksums.as_ref();
     let Some(comparison) = checksums.and_then(|checksums| checksums.comparison()) else {
         return;
@@ -497,13 +490,13 @@ fn divergence(page: &mut Page, node: &Inspected) {
     );
 }
 
-fn snapshots(page: &mut Page, node: &Inspected) {
+fn snapshots(page: &mut Page, node: &StatusSource) {
     let Some(transfers) = &node.transfers else {
         return;
     };
     let status = transfers.status();
     page.counters(
-        ("snapshots", "What became of snapshots"),
+        ("snapshots", "Snapshots by outcome"),
         [
             label("outcome", "kept", status.kept),
             label("outcome", "not_kept", status.not_kept),
@@ -514,7 +507,8 @@ fn snapshots(page: &mut Page, node: &Inspected) {
     );
 }
 
-/// `sent_log_bytes` is a message's direction and class in one word; what is no message is an event.
+/// Splits counters such as `sent_log_bytes` into direction and class labels. All other counters are
+/// exported as events.
 fn transport(page: &mut Page, stats: &Stats) {
     let (mut messages, mut bytes, mut events) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
@@ -549,7 +543,7 @@ fn transport(page: &mut Page, stats: &Stats) {
     page.counters(
         (
             "transport_events",
-            "Connections, and what was refused or dropped, by kind",
+            "Connections, rejections and drops, by kind",
         ),
         events,
     );

@@ -1,11 +1,11 @@
-//! Monitoring over plain HTTP: metrics, readiness and liveness, for a monitoring system and a service manager.
+//! Serves metrics, readiness and liveness over plain HTTP.
 //!
-//! It is a listener of its own, which runs only when a program starts it, answers three questions, takes no command
-//! and knows no certificates: keep it on the loopback interface, or in a network that only the monitoring reaches.
+//! The listener is separate and opt-in. It is read-only but has no TLS or authentication, so bind
+//! it to loopback or to a network that only the monitoring system reaches.
 
 mod metrics;
 
-use super::{HostedGroup, RunningNode, assembly::Place, inspect::Inspected};
+use super::{HostedGroup, RunningNode, assembly::NodeContext, inspect::StatusSource};
 use crate::{Endpoint, Stats};
 use bytes::Bytes;
 use consensus_core::{
@@ -33,19 +33,19 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Connections at a time; more wait. A monitoring system needs one.
+/// The maximum number of concurrent connections. Further ones wait.
 const CONNECTIONS: usize = 32;
-/// A connection that has not been answered by then has nothing to ask.
+/// A connection is closed if it has not been served within this time.
 const SERVED_WITHIN: Duration = Duration::from_secs(10);
-/// After an error of the operating system, such as no file descriptor left.
+/// The delay after a failed `accept`, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long calls take, measured once monitoring has been asked for.
+/// A histogram of request durations, created when monitoring is enabled.
 #[derive(Clone, Default)]
-pub(super) struct Durations(Arc<OnceLock<Histogram>>);
+pub(super) struct RequestDurations(Arc<OnceLock<Histogram>>);
 
-impl Durations {
-    /// The moment of a call's beginning. None while calls are not measured.
+impl RequestDurations {
+    /// The start time of a request. `None` while monitoring is disabled.
     pub(super) fn begin(&self) -> Option<Instant> {
         self.0.get().map(|_| Instant::now())
     }
@@ -56,45 +56,45 @@ impl Durations {
         }
     }
 
-    /// From a quarter of a millisecond to eight seconds.
+    /// The buckets range from 0.25 ms to 8 s.
     fn histogram(&self) -> &Histogram {
         self.0
             .get_or_init(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16)))
     }
 }
 
-/// A replica, and its group where a node may have several.
-type Replica = (Option<GroupId>, Arc<Inspected>);
+/// A replica, with its group ID if the node is a host.
+type Replica = (Option<GroupId>, Arc<StatusSource>);
 
-/// What the replicas of a node have in common. It is there without any replica.
+/// Node-wide status, which is available even without a replica.
 pub(super) struct Common {
     node: NodeId,
     boot: Boot,
     connected: Vec<NodeId>,
     certificate_expires: Duration,
-    /// The nodes to which it keeps a connection.
+    /// The nodes to which this node maintains a connection.
     members: Vec<NodeId>,
     round_trips: BTreeMap<NodeId, Duration>,
     stats: Arc<Stats>,
 }
 
-impl From<&Place> for Common {
-    fn from(place: &Place) -> Self {
+impl From<&NodeContext> for Common {
+    fn from(place: &NodeContext) -> Self {
         let endpoint = &place.endpoint;
         Self {
             node: place.node,
             boot: place.boot,
             connected: endpoint.connected(),
             certificate_expires: endpoint.certificate_expires(),
-            members: endpoint.members_later()(),
+            members: endpoint.weak_members()(),
             round_trips: endpoint.round_trips(),
             stats: endpoint.stats(),
         }
     }
 }
 
-impl From<&Inspected> for Common {
-    fn from(replica: &Inspected) -> Self {
+impl From<&StatusSource> for Common {
+    fn from(replica: &StatusSource) -> Self {
         let (connected, certificate_expires) = (replica.look)();
         Self {
             node: replica.node,
@@ -108,20 +108,20 @@ impl From<&Inspected> for Common {
     }
 }
 
-/// What there is to show at one moment.
+/// The inputs of one metrics or readiness request.
 #[derive(Default)]
-pub(super) struct Shown {
-    /// None when the node has ended.
+pub(super) struct Observation {
+    /// `None` after the node has stopped.
     pub(super) common: Option<Common>,
     pub(super) replicas: Vec<Replica>,
-    /// All groups of a host, those that do not run included.
+    /// All groups of a host, including stopped ones.
     pub(super) groups: Vec<HostedGroup>,
-    /// Syncs of the disk, where several share it.
+    /// The number of syncs of a host's shared disk.
     pub(super) syncs: Option<u64>,
 }
 
-impl Shown {
-    fn one(replica: &Arc<Inspected>) -> Self {
+impl Observation {
+    fn one(replica: &Arc<StatusSource>) -> Self {
         Self {
             common: Some((&**replica).into()),
             replicas: vec![(None, Arc::clone(replica))],
@@ -131,7 +131,7 @@ impl Shown {
     }
 
     /// # Errors
-    /// A sentence that says why clients cannot be sent here.
+    /// A sentence with the reason why the node cannot serve clients.
     fn is_ready(&self) -> Result<(), String> {
         if self.replicas.is_empty() {
             return Err("no group runs".to_owned());
@@ -157,13 +157,13 @@ impl Shown {
     }
 }
 
-/// Listens at `address` for as long as the endpoint runs. Not generic over the protocol: compiled here, and in no
-/// program.
+/// Serves `listener` until the endpoint closes. Not generic over the protocol, so it is compiled
+/// once, in this crate.
 pub(super) fn serve(
     endpoint: &Endpoint,
     listener: TcpListener,
-    look: impl Fn() -> Shown + Send + Sync + 'static,
-    durations: Durations,
+    look: impl Fn() -> Observation + Send + Sync + 'static,
+    durations: RequestDurations,
 ) {
     durations.histogram();
     let look = Arc::new(look);
@@ -187,7 +187,7 @@ pub(super) fn serve(
                 http.timer(TokioTimer::new()).keep_alive(false);
                 let served = http.serve_connection(TokioIo::new(stream), answer);
                 if !matches!(timeout(SERVED_WITHIN, served).await, Ok(Ok(()))) {
-                    tracing::debug!("a connection for metrics was not served to its end");
+                    tracing::debug!("a monitoring connection failed or timed out");
                 }
                 drop(place);
             });
@@ -195,12 +195,12 @@ pub(super) fn serve(
     });
 }
 
-/// What `GET /metrics` answers.
-pub(super) fn text(shown: Shown, durations: &Durations) -> String {
-    metrics::text(shown, durations.0.get())
+/// The response body of `GET /metrics`.
+pub(super) fn text(observation: Observation, durations: &RequestDurations) -> String {
+    metrics::text(observation, durations.0.get())
 }
 
-/// The operating system's error does not say which of a program's addresses is taken.
+/// Binds `address` and names it in the error, which the operating system's message does not.
 pub(super) async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let bound = TcpListener::bind(address).await;
     bound.map_err(|error| {
@@ -209,19 +209,25 @@ pub(super) async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     })
 }
 
-/// Not generic over the protocol, as [`serve`].
+/// Not generic over the protocol, like [`serve`].
 fn show_one(
     endpoint: &Endpoint,
     listener: TcpListener,
-    replica: Arc<Inspected>,
-    durations: Durations,
+    replica: Arc<StatusSource>,
+    durations: RequestDurations,
 ) {
-    serve(endpoint, listener, move || Shown::one(&replica), durations);
+    serve(
+        endpoint,
+        listener,
+        move || Observation::one(&replica),
+        durations,
+    );
 }
 
 impl<A: Runnable> RunningNode<A> {
-    /// Answers `GET /metrics` (Prometheus' text format), `/readyz` and `/livez` at `address` for as long as the node
-    /// runs. Where it listens: port 0 lets the system choose. Feature `monitor`.
+    /// Serves `GET /metrics` (Prometheus text format), `/readyz` and `/livez` on `address` while
+    /// the node runs. Returns the bound address, which is useful with port 0. Requires the
+    /// feature `monitor`.
     ///
     /// A node is ready if it knows a leader (where it elects one), reaches its
     /// [dependencies](consensus_core::Algorithm::dependencies), has applied every entry that it
@@ -229,27 +235,28 @@ impl<A: Runnable> RunningNode<A> {
     /// without a quorum, because a restart would not help.
     ///
     /// # Errors
-    /// When the address cannot be had.
+    /// If the address cannot be bound.
     pub async fn monitor(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = listen(address).await?;
         let address = listener.local_addr()?;
-        let replica = Arc::clone(&self.inspected);
+        let replica = Arc::clone(&self.status_source);
         show_one(&self.endpoint, listener, replica, self.durations.clone());
         Ok(address)
     }
 
-    /// What `GET /metrics` answers. Feature `monitor`.
+    /// The response body of `GET /metrics`. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        text(Shown::one(&self.inspected), &self.durations)
+        text(Observation::one(&self.status_source), &self.durations)
     }
 }
 
-/// A host may have thousands of groups to show, which takes a good part of a second.
+/// Handles one request. Rendering thousands of groups can take most of a second, so other tasks are
+/// moved off the thread.
 fn answer<B>(
     request: &Request<B>,
-    look: &(dyn Fn() -> Shown + Send + Sync),
-    durations: &Durations,
+    look: &(dyn Fn() -> Observation + Send + Sync),
+    durations: &RequestDurations,
 ) -> Response<Full<Bytes>> {
     let text = "text/plain; charset=utf-8";
     let (status, kind, body) = match (request.method(), request.uri().path()) {
@@ -294,7 +301,7 @@ mod tests {
         assert!(error.to_string().contains(&address.to_string()), "{error}");
     }
 
-    /// Longer than anything here takes: a test that reaches it has failed.
+    /// A timeout that only a failing test reaches.
     const LONG: Duration = Duration::from_secs(20);
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -307,11 +314,11 @@ mod tests {
                 tokio::spawn(async move { run.send(()) });
                 let has_run = has_run.lock().unwrap().recv_timeout(LONG);
                 assert_eq!(has_run, Ok(()));
-                Shown::default()
+                Observation::default()
             };
             let answered = tokio::spawn(async move {
                 let request = Request::get(path).body(()).unwrap();
-                answer(&request, &look, &Durations::default()).status()
+                answer(&request, &look, &RequestDurations::default()).status()
             });
             assert!(answered.await.is_ok());
         }

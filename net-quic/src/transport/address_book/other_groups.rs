@@ -1,5 +1,5 @@
-//! What the other groups of a host say about their members, merged. There may be ten thousand such groups, and most of them
-//! say the same: a change in one of them costs the same however many there are.
+//! Merges the members of a host's other groups. There may be ten thousand groups, mostly with the
+//! same members, so facts are reference counted and an update does not scan all groups.
 
 use super::host_of;
 use crate::transport::host_address::HostAddress;
@@ -9,62 +9,66 @@ use consensus_core::{
 };
 use std::collections::{BTreeMap, btree_map::Entry};
 
-/// What a group says about a node.
+/// A fact that a group's membership states about a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Said {
-    /// It is a member.
+pub(super) enum MemberFact {
+    /// The node is a member.
     Member,
-    /// Others reach it there.
+    /// The node has this address.
     At(HostAddress),
-    /// Its replica is on this device.
+    /// The node's replica is on this device.
     On(u64),
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct OtherGroups {
     members: SortedMap<GroupId, Vec<Member>>,
-    /// How many of `members` say it. Invariant: never zero.
-    said: BTreeMap<(NodeId, Said), usize>,
+    /// The number of entries in `members` that state each fact. Never zero.
+    facts: BTreeMap<(NodeId, MemberFact), usize>,
 }
 
 impl OtherGroups {
-    /// Replaces what one group says. Whether all of them together say something else now.
+    /// Replaces the members of one group. Returns whether the merged set of facts has changed.
     pub(super) fn set(&mut self, group: GroupId, members: Vec<Member>) -> bool {
-        let mut is_news = false;
-        // Added before the old is taken away: what is said again does not look as if it were new.
-        for said in members.iter().flat_map(said_by) {
-            let count = self.said.entry(said).or_default();
+        let mut has_changed = false;
+        // Add before removing, so that an unchanged fact never looks new.
+        for facts in members.iter().flat_map(facts_of) {
+            let count = self.facts.entry(facts).or_default();
             *count += 1;
-            is_news |= *count == 1;
+            has_changed |= *count == 1;
         }
         let before = if members.is_empty() {
             self.members.remove(&group)
         } else {
             self.members.insert(group, members)
         };
-        for said in before.iter().flatten().flat_map(said_by) {
-            if let Entry::Occupied(mut count) = self.said.entry(said) {
+        for facts in before.iter().flatten().flat_map(facts_of) {
+            if let Entry::Occupied(mut count) = self.facts.entry(facts) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();
-                    is_news = true;
+                    has_changed = true;
                 }
             }
         }
-        is_news
+        has_changed
     }
 
-    /// All that is said, each thing once.
-    pub(super) fn said(&self) -> impl Iterator<Item = &(NodeId, Said)> {
-        self.said.keys()
+    /// All distinct facts.
+    pub(super) fn facts(&self) -> impl Iterator<Item = &(NodeId, MemberFact)> {
+        self.facts.keys()
     }
 }
 
-fn said_by(member: &Member) -> impl Iterator<Item = (NodeId, Said)> + use<> {
+fn facts_of(member: &Member) -> impl Iterator<Item = (NodeId, MemberFact)> + use<> {
     let node = member.node;
-    let on = (member.disk != DiskId::default()).then(|| Said::On(device(member.disk)));
-    let all = [Some(Said::Member), host_of(member).map(Said::At), on];
-    all.into_iter().flatten().map(move |said| (node, said))
+    let on = (member.disk != DiskId::default()).then(|| MemberFact::On(device(member.disk)));
+    let all = [
+        Some(MemberFact::Member),
+        host_of(member).map(MemberFact::At),
+        on,
+    ];
+    all.into_iter().flatten().map(move |facts| (node, facts))
 }
 
 #[cfg(test)]
@@ -75,24 +79,24 @@ mod tests {
     use rand_pcg::Pcg64;
 
     #[test]
-    fn what_is_said_and_whether_it_is_news_is_as_if_the_groups_were_asked_anew() {
-        let mut chance = Pcg64::seed_from_u64(7);
+    fn incremental_updates_match_a_full_rebuild() {
+        let mut rng = Pcg64::seed_from_u64(7);
         let mut groups = OtherGroups::default();
         for _ in 0..2000 {
-            let members = (0..chance.random_range(0..4)).map(|_| {
-                let [node, disk, port] = [0; 3].map(|_| chance.random_range(1..4_u16));
+            let members = (0..rng.random_range(0..4)).map(|_| {
+                let [node, disk, port] = [0; 3].map(|_| rng.random_range(1..4_u16));
                 let disk = DiskId(u128::from(disk) << 64);
                 member(NodeId(node), disk, ([127, 0, 0, 1], port).into())
             });
             let members = members.collect();
-            let before: Vec<_> = groups.said().cloned().collect();
-            let is_news = groups.set(GroupId(chance.random_range(0..4)), members);
-            assert_eq!(is_news, !groups.said().eq(&before));
-            let mut anew = OtherGroups::default();
+            let before: Vec<_> = groups.facts().cloned().collect();
+            let has_changed = groups.set(GroupId(rng.random_range(0..4)), members);
+            assert_eq!(has_changed, !groups.facts().eq(&before));
+            let mut rebuilt = OtherGroups::default();
             for (group, members) in &groups.members {
-                anew.set(*group, members.clone());
+                rebuilt.set(*group, members.clone());
             }
-            assert_eq!(groups.said, anew.said);
+            assert_eq!(groups.facts, rebuilt.facts);
         }
     }
 }

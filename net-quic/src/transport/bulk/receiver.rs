@@ -1,7 +1,8 @@
 //! The receiver's side of a transfer.
 
 use super::{
-    BulkError, MESSAGE_BYTES_MAX, NO_REPLICA, TELL, TransferMessage, hear, lost, nonsense, say,
+    BulkError, MESSAGE_BYTES_MAX, NO_REPLICA, PROGRESS_INTERVAL, TransferMessage, lost,
+    read_message, unexpected, write_message,
 };
 use crate::transport::frame::Frames;
 use crate::transport::shared::Shared;
@@ -16,8 +17,8 @@ use quinn::{RecvStream, SendStream};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
-/// Receives a snapshot from a peer on a stream of its own. Runs beyond the connection's end for as
-/// long as it takes to write what has arrived.
+/// Handles one transfer stream from a peer. Outlives the connection until the received bytes have
+/// been written.
 pub(crate) async fn receive(
     shared: Arc<Shared>,
     from: NodeId,
@@ -27,13 +28,14 @@ pub(crate) async fn receive(
     let deadline = shared.limits.frame_deadline;
     let mut frames = Frames::new(stream, MESSAGE_BYTES_MAX, deadline);
     let taken = async {
-        let offer = hear(&mut frames, deadline).await?;
+        let offer = read_message(&mut frames, deadline).await?;
         if let Some(answer) = offer
             .as_ref()
             .and_then(|asked| answer(&shared, from, asked))
         {
-            // A node that joins asks all others, and listens no more once one has told it.
-            let _ = say(&mut answers, &answer).await;
+            // Ignore errors: a joining node asks all peers, and stops listening after the first
+            // reply.
+            let _ = write_message(&mut answers, &answer).await;
             return Ok(());
         }
         let Some(TransferMessage::Offer {
@@ -42,7 +44,7 @@ pub(crate) async fn receive(
             manifest,
         }) = offer
         else {
-            return Err(nonsense(offer.as_ref()));
+            return Err(unexpected(offer.as_ref()));
         };
         let transfers = shared.transfers(group);
         let transfers = transfers.ok_or_else(|| BulkError::Refused(NO_REPLICA.into()))?;
@@ -61,21 +63,22 @@ pub(crate) async fn receive(
     };
     match taken.await {
         Ok(()) => {}
-        // The snapshot is not refused: without an answer the sender offers it again, to the next start of the replica.
+        // Send no rejection. Without a reply the sender offers the snapshot again, to the restarted
+        // replica.
         Err(BulkError::Ended) => {
-            tracing::info!(peer = %from, "a snapshot did not arrive before the end of its replica");
+            tracing::info!(peer = %from, "the replica stopped while it was receiving a snapshot");
         }
         Err(error) => {
             tracing::warn!(peer = %from, "a snapshot did not arrive: {error}");
             let why = error.to_string();
-            let _ = say(&mut answers, &TransferMessage::No { why }).await;
+            let _ = write_message(&mut answers, &TransferMessage::No { why }).await;
         }
     }
     let _ = answers.finish();
     let _ = timeout(deadline, answers.stopped()).await;
 }
 
-/// The answer to a question; none to anything else.
+/// The reply to a query. `None` for any other message.
 fn answer(shared: &Shared, from: NodeId, asked: &TransferMessage) -> Option<TransferMessage> {
     if let TransferMessage::AskDisk { group } = asked {
         return Some(shared.disk_on_record(from, *group));
@@ -110,12 +113,13 @@ async fn take(
     let ended = || BulkError::Refused("the replica has ended".into());
     let later = || match transfers.has_ended() {
         true => ended(),
-        false => BulkError::Refused("a later offer goes before".into()),
+        false => BulkError::Refused("preempted by a later offer".into()),
     };
-    // The stream before holds it until it notices that its turn is over, or has verified all that came.
+    // The previous stream holds this lock until it notices that it was preempted, or has finished
+    // verifying.
     let mut place = tokio::select! {
         place = transfers.arriving.lock() => place,
-        // The sender may have given up waiting, and offered it once more. Few streams may be open.
+        // The sender may have timed out and offered again. Give up, because streams are scarce.
         () = turn.over() => return Err(later()),
     };
     if turn.is_over() {
@@ -136,17 +140,17 @@ async fn take(
     });
     let Some(mut incoming) = incoming.await.ok_or_else(ended)?? else {
         transfers.received(from, manifest);
-        return say(answers, &TransferMessage::Have).await;
+        return write_message(answers, &TransferMessage::Have).await;
     };
     let offset = incoming.offset();
-    if let Err(error) = say(answers, &TransferMessage::Go { offset }).await {
+    if let Err(error) = write_message(answers, &TransferMessage::Go { offset }).await {
         *place = Some(incoming);
         return Err(error);
     }
     let (mut stream, early) = frames.into_parts();
     if !early.is_empty() {
         *place = Some(incoming);
-        return Err(lost("bytes came before they were asked for"));
+        return Err(lost("data arrived before it was requested"));
     }
     let mut told = Instant::now();
     while !incoming.is_whole() {
@@ -155,7 +159,7 @@ async fn take(
             read = timeout(deadline, stream.read_chunks(&mut pieces)) => read,
             () = turn.over() => {
                 if transfers.has_ended() {
-                    // To close the last handle of a large file that was deleted takes long.
+                    // Closing the last handle of a large deleted file is slow.
                     blocking(move || drop(incoming)).await;
                     return Err(BulkError::Ended);
                 }
@@ -183,11 +187,11 @@ async fn take(
             transfers.arrives_no_more();
             return Err(error.into());
         }
-        if told.elapsed() >= TELL {
+        if told.elapsed() >= PROGRESS_INTERVAL {
             told = Instant::now();
             let bytes = incoming.offset();
             transfers.arrived(from, &manifest, bytes);
-            if let Err(error) = say(answers, &TransferMessage::At { bytes }).await {
+            if let Err(error) = write_message(answers, &TransferMessage::At { bytes }).await {
                 *place = Some(incoming);
                 return Err(error);
             }
@@ -197,21 +201,21 @@ async fn take(
     let finished = blocking(move || files.write(|store| store.finish(incoming)));
     tokio::pin!(finished);
     let finished = loop {
-        // All of it is read once more, which may take minutes. The sender waits for a word no longer than `deadline`, and
-        // the protocol's leader for less.
-        match timeout(10 * TELL, &mut finished).await {
+        // Verification rereads the whole file, which may take minutes. Keep reporting progress, or
+        // the sender and the protocol's leader would time out.
+        match timeout(10 * PROGRESS_INTERVAL, &mut finished).await {
             Ok(finished) => break finished.ok_or(BulkError::Ended)?,
             Err(_) => {
                 let bytes = manifest.size;
-                // If the sender has gone, the snapshot is here all the same.
-                let _ = say(answers, &TransferMessage::At { bytes }).await;
+                // The snapshot is complete even if the sender has gone.
+                let _ = write_message(answers, &TransferMessage::At { bytes }).await;
             }
         }
     };
     if let Err(error) = finished {
         transfers.arrives_no_more();
         return Err(match error {
-            // Its own text is for a node whose file has been damaged since.
+            // This error's own message describes a file that was corrupted later, on disk.
             SnapshotError::Damaged { offset, what, .. } => {
                 BulkError::ArrivedDamaged { offset, what }
             }
@@ -219,7 +223,7 @@ async fn take(
         });
     }
     transfers.received(from, manifest);
-    say(answers, &TransferMessage::Whole).await
+    write_message(answers, &TransferMessage::Whole).await
 }
 
 fn write_all(mut incoming: Incoming, pieces: &[Bytes]) -> (Incoming, Result<(), SnapshotError>) {

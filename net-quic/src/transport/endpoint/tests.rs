@@ -1,4 +1,4 @@
-//! Tests of what is told to groups, and of a node that is refused.
+//! Tests of the reports that groups receive, and of rejected nodes.
 
 use super::*;
 use crate::{
@@ -56,7 +56,7 @@ fn group(node: NodeId, disk: DiskId) -> (watch::Sender<Option<Arc<Group>>>, Foll
     watch::channel(Some(Arc::new(group)))
 }
 
-/// Connects node 3, which has said nothing yet.
+/// Connects as node 3 without sending a hello.
 async fn dial_silently(endpoint: &Endpoint, authority: &ClusterCa) -> hostile::Raw {
     let identity = authority.issue(Role::Node(THREE)).unwrap();
     let dialling = hostile::config(&identity, true, hostile::PEER, None).unwrap();
@@ -68,7 +68,7 @@ async fn dial_silently(endpoint: &Endpoint, authority: &ClusterCa) -> hostile::R
     dialled.await.unwrap()
 }
 
-/// Connects node 3, which says `hello`.
+/// Connects as node 3 and sends `hello`.
 async fn dial(
     endpoint: &Endpoint,
     authority: &ClusterCa,
@@ -79,7 +79,7 @@ async fn dial(
     (dialled, streams)
 }
 
-/// Counts who holds another group's handler while its own group is told of a loss.
+/// Counts the references to another group's handler while its own group is notified of a loss.
 #[derive(Clone)]
 struct Holders {
     of: Weak<dyn Deliver>,
@@ -94,7 +94,7 @@ impl Inbound<Message> for Holders {
     }
 }
 
-/// Passes on which nodes its group loses.
+/// Forwards the nodes that are reported as unreachable.
 #[derive(Clone)]
 struct Losses(mpsc::UnboundedSender<NodeId>);
 
@@ -106,16 +106,16 @@ impl Inbound<Message> for Losses {
     }
 }
 
-/// Each restart of a node made all others warn of it.
+/// Otherwise every restart of a node would make all others log a warning.
 #[tokio::test]
 async fn a_node_that_is_stopped_in_good_order_is_lost_without_a_warning() {
     assert_eq!(warnings_of_a_loss(b"shutting down").await, 0);
-    // It broke, or was dropped.
+    // The node failed, or was dropped.
     assert_ne!(warnings_of_a_loss(close::DROPPED).await, 0);
     assert_ne!(warnings_of_a_loss(b"").await, 0);
 }
 
-/// How often a node warns when another one ends their connection with this reason.
+/// The number of warnings that a node logs when a peer closes the connection with this reason.
 async fn warnings_of_a_loss(reason: &[u8]) -> u64 {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind(&authority);
@@ -126,15 +126,16 @@ async fn warnings_of_a_loss(reason: &[u8]) -> u64 {
     connected(&endpoint, DiskId(hello.disk)).await;
     let warnings: Arc<AtomicU64> = Arc::default();
     let _logged = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
-    // With a single subscriber, the first thread that logs a line decides whether it is ever logged: perhaps that of another test,
-    // which has none.
+    // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
+    // it is enabled. That may be another test's thread, which has no subscriber.
     let _asked_too = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
     dialled.connection.close(close::CLOSED, reason);
     assert_eq!(losses.recv().await, Some(THREE));
     warnings.load(Relaxed)
 }
 
-/// A host that stops reports the end of each of its replicas. For each report, nodes used to copy the list of all groups.
+/// A host that stops reports each of its replicas, so a report must not copy the list of all
+/// groups.
 #[tokio::test]
 async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
@@ -146,18 +147,18 @@ async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
         let _peers = endpoint.peers(group, Holders { of, counted });
         of = Arc::downgrade(&endpoint.shared.group(group).unwrap());
     }
-    let report = endpoint.lose_later(reporter);
+    let report = endpoint.weak_report_unreachable(reporter);
     report(NodeId(2), Some(one));
     assert_eq!(counts.try_recv(), Ok(1));
     assert!(counts.try_recv().is_err(), "another group was told");
 }
 
-/// Its group may have taken it in again while this node was down.
+/// The group may have readmitted the node while this one was down.
 #[tokio::test]
 async fn a_node_of_the_first_release_with_another_disk_than_before_is_refused_with_the_way_out() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind(&authority);
-    endpoint.founded_with(&[(THREE, DiskId(77))].into());
+    endpoint.set_bootstrap_disks(&[(THREE, DiskId(77))].into());
     for (newest, why) in [(1, "upgrade that node"), (2, "readmit it")] {
         let hello = hostile::Hello {
             versions: (1, newest),
@@ -171,24 +172,24 @@ async fn a_node_of_the_first_release_with_another_disk_than_before_is_refused_wi
 
 /// Waits until node 3 is connected with `disk`.
 async fn connected(endpoint: &Endpoint, disk: DiskId) {
-    let connected = endpoint.connected_later();
+    let connected = endpoint.weak_connected_disks();
     until("node 3 is connected", || connected(THREE) == Some(disk)).await;
 }
 
-/// Each of its groups decides by itself whose messages it takes.
+/// Each group of a host checks the senders of its own messages.
 #[tokio::test]
 async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_better() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
     let [first, second, third] = [77, 78, 79].map(|device: u128| DiskId(device << 64));
-    endpoint.founded_with(&[(THREE, first)].into());
+    endpoint.set_bootstrap_disks(&[(THREE, first)].into());
     let hello = |disk: DiskId| hostile::Hello {
         disk: disk.0,
         ..hostile::Hello::of(CLUSTER, THREE.0, 1)
     };
     let (replaced, _streams) = dial(&endpoint, &authority, &hello(second)).await;
     connected(&endpoint, second).await;
-    // A second machine under the same number.
+    // A second machine with the same node ID.
     let (refused, _streams) = dial(&endpoint, &authority, &hello(third)).await;
     let why = refused.connection.closed().await.to_string();
     assert!(why.contains("another disk"), "{why}");
@@ -196,7 +197,7 @@ async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_bet
     connected(&endpoint, first).await;
     replaced.connection.closed().await;
 
-    // A group that runs here was founded with that disk.
+    // A group that runs here was bootstrapped with that disk.
     let (_group, follows) = group(THREE, DiskId::default());
     endpoint.follow_other(GroupId(9), follows, Box::new(move |_| Some(second)));
     let peer = endpoint.shared.peer_table.find(THREE).unwrap();
@@ -205,7 +206,8 @@ async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_bet
     connected(&endpoint, second).await;
 }
 
-/// Others whose logs lag take it for the founder otherwise, which had another disk.
+/// Otherwise peers with lagging logs would mistake it for the initial member, which had another
+/// disk.
 #[tokio::test]
 async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
@@ -226,19 +228,18 @@ async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
     let (_group, follows) = group(NodeId(1), DiskId(1));
     endpoint.follow(follows);
     dialled.connection.closed().await;
-    // Groups at rest rely on that.
+    // Quiescent groups rely on this report.
     assert_eq!(losses.try_recv(), Ok(THREE));
     assert!(says_joined().await.1);
 }
 
 #[tokio::test]
-async fn a_node_whose_handshake_is_under_way_is_told_too_that_the_first_group_has_added_this_host()
-{
+async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
     let dialled = dial_silently(&endpoint, &authority).await;
-    // The host makes its hello now. If it is later, it says so there.
+    // Let the host build its hello. If it is slower, that hello already has the new claim.
     sleep(Duration::from_millis(100)).await;
     let (_group, follows) = group(NodeId(1), DiskId(1));
     endpoint.follow(follows);
@@ -262,11 +263,14 @@ async fn only_nodes_are_sent_the_frames_of_a_claim() {
     assert_eq!(roles.map(told), [true, false, false]);
 }
 
-/// The file was still being written after a shutdown, and `name_disks` or the next start failed.
+/// A write that continued after shutdown would make `name_disks` or the next start fail.
 #[tokio::test]
 async fn the_end_waits_for_disks_that_are_being_kept_and_none_are_kept_later() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
-    let (keeping, address) = (endpoint.keeping_disks(), endpoint.local_address().unwrap());
+    let (keeping, address) = (
+        endpoint.directory_writers(),
+        endpoint.local_address().unwrap(),
+    );
     let writing = keeping.acquire().await.unwrap();
     let ended = tokio::spawn(endpoint.close());
     until("the address is free", || {

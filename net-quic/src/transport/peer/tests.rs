@@ -25,7 +25,12 @@ fn roster(is_learner: bool) -> Roster {
 }
 
 /// Whether `second` may connect while `first` is connected, and after that connection has ended.
-fn connects(roster: Roster, accepted: Disks, first: Standing, second: Standing) -> [bool; 2] {
+fn connects(
+    roster: Roster,
+    accepted: AcceptedDisks,
+    first: Standing,
+    second: Standing,
+) -> [bool; 2] {
     let peer = ConnectedPeer {
         claim: Some(Claim::new(DiskId(1 << 64), first)),
         ..ConnectedPeer::default()
@@ -41,11 +46,11 @@ fn connects(roster: Roster, accepted: Disks, first: Standing, second: Standing) 
 fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
     let (early, late) = (Standing::Initial, Standing::Added(Index(30)));
     assert_eq!(
-        connects(roster(false), Disks::OfMember, early, late),
+        connects(roster(false), AcceptedDisks::OfMember, early, late),
         [true; 2]
     );
     assert_eq!(
-        connects(roster(false), Disks::OfMember, late, early),
+        connects(roster(false), AcceptedDisks::OfMember, late, early),
         [false; 2]
     );
 }
@@ -54,11 +59,11 @@ fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
 fn of_two_admitted_disks_the_connected_one_stays() {
     let blank = Standing::Joining;
     assert_eq!(
-        connects(roster(true), Disks::OfMember, blank, blank),
+        connects(roster(true), AcceptedDisks::OfMember, blank, blank),
         [false, true]
     );
     assert_eq!(
-        connects(roster(false), Disks::OfGroups, blank, blank),
+        connects(roster(false), AcceptedDisks::OfGroups, blank, blank),
         [false, true]
     );
 }
@@ -67,11 +72,11 @@ fn of_two_admitted_disks_the_connected_one_stays() {
 fn the_limit_other_disk_forgets_earlier_disks_but_admits_no_blank_voter() {
     let (initial, blank) = (Standing::Initial, Standing::Joining);
     assert_eq!(
-        connects(roster(false), Disks::Any, initial, initial),
+        connects(roster(false), AcceptedDisks::Any, initial, initial),
         [true; 2]
     );
     assert_eq!(
-        connects(roster(false), Disks::Any, initial, blank),
+        connects(roster(false), AcceptedDisks::Any, initial, blank),
         [false; 2]
     );
 }

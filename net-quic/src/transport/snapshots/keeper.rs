@@ -49,7 +49,8 @@ impl SnapshotTransfers {
         let error = match blocking(move || store.verify_again(id)).await {
             Ok(()) => {
                 return tracing::warn!(
-                    "node {to} has refused snapshot {:032x} after it had arrived, and it is whole here: see that node's log",
+                    "node {to} rejected snapshot {:032x} after receiving it, but the local file \
+                     is intact: see that node's log",
                     id.0
                 );
             }
@@ -58,8 +59,8 @@ impl SnapshotTransfers {
             Err(error) => error,
         };
         tracing::error!(
-            "a snapshot that was whole cannot be sent to node {to}, and the present state takes its place; check this node's \
-             disk: {}",
+            "cannot send node {to} a snapshot that is now corrupt, so a new one replaces it; \
+             check this node's disk: {}",
             error.problem()
         );
         let newest = self.store.manifests().pop();
@@ -144,7 +145,7 @@ impl SnapshotKeeper for Keeper {
                 }
                 Err(error) => {
                     transfers.state().status.not_kept += 1;
-                    tracing::error!("no snapshot was kept: {error}");
+                    tracing::error!("cannot write a snapshot: {error}");
                     transfers.keeps.send_replace(Some(error.to_string()));
                     SnapshotReport::NotKept(manifest.id)
                 }
@@ -173,15 +174,16 @@ impl SnapshotKeeper for Keeper {
                 () = transfers.ended() => return,
                 waited = hangs(&counted) => tracing::error!(
                     group,
-                    "a snapshot has not gone on for {} s: the application copies a very large state, or it hangs, or the disk \
-                     does. Those of other groups go on, and the log of this one grows until it does too. To start its replica \
-                     again begins the snapshot anew",
+                    "a snapshot has made no progress for {} s: the application is copying a very \
+                     large state, or it or the disk hangs. Other groups are not blocked, but this \
+                     group's log grows until the snapshot completes. Restarting the replica \
+                     restarts the snapshot",
                     waited.as_secs()
                 ),
             }
             drop(place);
             tokio::select! {
-                _ = written => tracing::warn!(group, "the snapshot that did not go on has ended"),
+                _ = written => tracing::warn!(group, "the stalled snapshot has finished"),
                 () = transfers.ended() => {}
             }
         });
@@ -200,7 +202,7 @@ impl SnapshotKeeper for Keeper {
         shared.spawn(async move {
             let sent = tokio::select! {
                 sent = bulk::send(&task, &transfers, to, epoch, &manifest) => sent,
-                _ = stopped => Err(BulkError::Refused("a newer one goes before".into())),
+                _ = stopped => Err(BulkError::Refused("preempted by a newer snapshot".into())),
             };
             let (group, index) = (transfers.group.0, manifest.index.0);
             match &sent {
@@ -250,7 +252,7 @@ impl SnapshotKeeper for Keeper {
         if let Some(shared) = transfers.shared.upgrade() {
             shared.blocking(move || {
                 if let Some(Err(error)) = transfers.write(|store| store.retire_before(id)) {
-                    tracing::warn!("an old snapshot stays for now: {error}");
+                    tracing::warn!("cannot delete an old snapshot yet: {error}");
                 }
             });
         }

@@ -1,8 +1,8 @@
-//! The limit of sessions, which a node without records learns from the others.
+//! Lets a replica without records learn its group's session limit from its peers.
 //!
-//! The log alone decides which session expires. Under another limit than that with which the group began, a node that reads the
-//! log from its beginning would let other sessions expire, and carry out other commands. So it takes no messages of its group
-//! before it knows the limit.
+//! Session expiry must be a function of the log alone. A node that replayed the log under another
+//! limit would expire different sessions, and so apply different commands. It therefore accepts no
+//! messages of its group until it knows the limit.
 
 use super::SnapshotTransfers;
 use crate::Inbound;
@@ -21,63 +21,64 @@ use std::{
 };
 use tokio::{sync::Notify, time::sleep};
 
-/// Before the nodes are asked again.
+/// The pause between rounds of queries.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Time limit for one node, without the way to it and back.
+/// The base timeout for one query.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// And so many round trips: the question or its answer may be lost, and is sent again after up to three.
+/// The round trips added to that timeout. A lost query or reply is retransmitted after up to three.
 const ROUND_TRIPS: u32 = 4;
-/// The time limit doubles up to so many times when a node does not answer.
+/// The most times that the timeout doubles when a node does not reply.
 const DOUBLED_MAX: u32 = 2;
 
-/// How long to wait for a node that is `round_trip` away, after `late` rounds of questions in which one did not answer. It
-/// grows because an answer must count in the end, however slow the link is: without one the replica never takes part.
+/// The timeout for a node at a distance of `round_trip`, after `late` rounds with a missing reply.
+/// It grows so that even a slow link succeeds eventually: without a reply, the replica never takes
+/// part.
 pub(super) fn answered_within(round_trip: Duration, late: u32) -> Duration {
     (ANSWERED_WITHIN + ROUND_TRIPS * round_trip) * (1 << late.min(DOUBLED_MAX))
 }
 
-/// Whom a replica without records asks.
+/// Which peers a replica without records asks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Asks {
-    /// It joins a group, so that others know the limit. It goes on without an answer when a node that runs the group refuses: the
-    /// last release does not know the question.
+pub(crate) enum LimitQuery {
+    /// The replica is joining, so some peer knows the limit. It proceeds without a reply only if a
+    /// node that runs the group rejects the query, as an older release does.
     Everyone,
-    /// It has founded the group, and the others may have begun without it. It goes on with its own limit when so many have none
-    /// that the others are no majority.
+    /// The replica is an initial member, and the others may have started without it. It uses its
+    /// own limit once so many peers know none that the rest are not a majority.
     Senders,
 }
 
-/// What the nodes have said to one question.
+/// The result of one round of queries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
+pub(super) enum RoundResult {
     Limit(usize),
     NoneKnows,
     AskAgain,
 }
 
-/// The nodes that are not asked again.
+/// The state across rounds, including the nodes that are not asked again.
 #[derive(Default)]
-pub(super) struct Refusals {
+pub(super) struct QueryState {
     pub(super) nodes: SortedSet<NodeId>,
-    /// How many nodes had sent messages by then.
+    /// The number of nodes that had sent messages when `nodes` was last reset.
     senders: usize,
-    /// One of them does not know the question.
+    /// One of the nodes runs a release without the query.
     is_older: bool,
-    /// Rounds of questions in which a node did not answer.
+    /// The number of rounds in which a node did not reply.
     late: u32,
 }
 
-/// The limit of sessions of one replica.
+/// The session limit of one replica.
 #[derive(Debug)]
 pub(crate) struct SessionLimit {
-    /// The service's own number.
+    /// Shared with the service.
     max: Arc<AtomicUsize>,
-    /// It is the group's, and other nodes may be told.
+    /// The limit is known to be the group's, so it may be reported to peers.
     is_known: AtomicBool,
-    /// The replica takes messages.
+    /// The replica accepts messages.
     is_open: AtomicBool,
     opened: Notify,
-    /// The nodes from which messages came before.
+    /// The nodes that sent messages before the replica accepted any.
     senders: Mutex<SortedSet<NodeId>>,
     heard: Notify,
 }
@@ -101,30 +102,30 @@ impl SessionLimit {
         }
     }
 
-    /// The replica's present one.
+    /// The replica's current limit.
     pub(crate) fn max(&self) -> usize {
         self.max.load(SeqCst)
     }
 
-    /// The group's, if it is known here.
+    /// The group's limit, if this node knows it.
     fn known(&self) -> Option<u64> {
         self.is_known().then(|| self.max() as u64)
     }
 
-    /// The group began with this one.
+    /// Adopts `max` as the group's limit, and starts accepting messages.
     pub(crate) fn learn(&self, max: usize) {
         self.max.store(max, SeqCst);
         self.confirm();
-        self.go_on();
+        self.accept_messages();
     }
 
-    /// The group has applied entries under the present one.
+    /// Marks the current limit as the group's, because entries have been applied under it.
     pub(crate) fn confirm(&self) {
         self.is_known.store(true, SeqCst);
     }
 
-    /// The replica takes messages from now on, whatever its limit is.
-    pub(crate) fn go_on(&self) {
+    /// Starts accepting messages with the current limit.
+    pub(crate) fn accept_messages(&self) {
         self.is_open.store(true, SeqCst);
         self.opened.notify_waiters();
     }
@@ -137,25 +138,26 @@ impl SessionLimit {
         self.is_open.load(SeqCst)
     }
 
-    /// A replica with records up to this one goes on with the limit that it has: it has applied entries under it.
-    pub(crate) fn has_begun(&self, durable: Lsn) {
+    /// Keeps the current limit if the replica has records, because it has applied entries under it.
+    pub(crate) fn keep_if_used(&self, durable: Lsn) {
         if durable > Lsn::ZERO {
             self.learn(self.max());
         }
     }
 
-    /// Has `inbound` get messages once the replica takes them. Until then they wait.
-    pub(crate) fn delay<I>(self: &Arc<Self>, inbound: I) -> Admitted<I> {
-        Admitted {
+    /// Wraps `inbound` so that messages wait until the replica accepts them.
+    pub(crate) fn delay<I>(self: &Arc<Self>, inbound: I) -> GatedInbound<I> {
+        GatedInbound {
             inbound,
             limit: Arc::clone(self),
             waits: true,
         }
     }
 
-    /// The same for streams that several groups share: what comes too early is lost, and the protocol sends it again.
-    pub(crate) fn admit<I>(self: &Arc<Self>, inbound: I) -> Admitted<I> {
-        Admitted {
+    /// Like [`delay`](Self::delay), for streams that groups share: early messages are dropped, and
+    /// the protocol resends them.
+    pub(crate) fn admit<I>(self: &Arc<Self>, inbound: I) -> GatedInbound<I> {
+        GatedInbound {
             waits: false,
             ..self.delay(inbound)
         }
@@ -187,15 +189,15 @@ impl SessionLimit {
     }
 }
 
-/// Takes messages for a replica once it knows its limit of sessions.
+/// Forwards messages to a replica once it knows its session limit.
 #[derive(Clone)]
-pub(crate) struct Admitted<I> {
+pub(crate) struct GatedInbound<I> {
     inbound: I,
     limit: Arc<SessionLimit>,
     waits: bool,
 }
 
-impl<M: Send + 'static, I: Inbound<M>> Inbound<M> for Admitted<I> {
+impl<M: Send + 'static, I: Inbound<M>> Inbound<M> for GatedInbound<I> {
     async fn receive(&self, from: NodeId, message: M, bytes: usize) {
         if !self.limit.is_open() {
             self.limit.senders().insert(from);
@@ -215,50 +217,52 @@ impl<M: Send + 'static, I: Inbound<M>> Inbound<M> for Admitted<I> {
 }
 
 impl SnapshotTransfers {
-    /// Tells other nodes this limit when they ask.
+    /// Registers the limit to report to peers.
     pub(crate) fn tell_limit(&self, limit: Arc<SessionLimit>) {
-        // There is one replica.
+        // There is only one replica, so this is set once.
         let _ = self.limit.set(limit);
     }
 
-    /// What other nodes are told. None while it is not known.
+    /// The limit to report to peers. `None` while it is unknown.
     pub(crate) fn session_limit(&self) -> Option<u64> {
         self.limit.get()?.known()
     }
 
-    /// Asks other nodes until one knows the group's limit. None when the replica has ended, or when none can tell it: see
-    /// [`Asks`].
-    pub(crate) async fn ask_limit(&self, limit: &SessionLimit, asks: Asks) -> Option<usize> {
-        let mut refusals = Refusals::default();
+    /// Asks the peers until one knows the group's limit. Returns `None` if the replica has stopped
+    /// or no peer can know it: see [`LimitQuery`].
+    pub(crate) async fn ask_limit(&self, limit: &SessionLimit, asks: LimitQuery) -> Option<usize> {
+        let mut query_state = QueryState::default();
         loop {
-            if asks == Asks::Senders {
+            if asks == LimitQuery::Senders {
                 limit.heard().await;
             }
-            match self.ask_once(limit, asks, &mut refusals).await? {
-                Answer::Limit(max) => return Some(max),
-                Answer::NoneKnows => return None,
-                Answer::AskAgain => sleep(PAUSE).await,
+            match self.ask_once(limit, asks, &mut query_state).await? {
+                RoundResult::Limit(max) => return Some(max),
+                RoundResult::NoneKnows => return None,
+                RoundResult::AskAgain => sleep(PAUSE).await,
             }
         }
     }
 
-    /// Asks each node that is connected, unless it has refused. None when the replica has ended.
+    /// Asks each connected peer that has not declined yet. Returns `None` if the replica has
+    /// stopped.
     pub(super) async fn ask_once(
         &self,
         limit: &SessionLimit,
-        asks: Asks,
-        refusals: &mut Refusals,
-    ) -> Option<Answer> {
+        asks: LimitQuery,
+        query_state: &mut QueryState,
+    ) -> Option<RoundResult> {
         let question = TransferMessage::AskLimit { group: self.group };
         let shared = self.shared.upgrade();
         let shared = shared.filter(|_| !self.has_ended.load(Relaxed))?;
         let senders = limit.senders().clone();
-        if senders.len() > refusals.senders {
-            // A host refuses until its application has started the group. It has by now.
-            *refusals = Refusals {
+        if senders.len() > query_state.senders {
+            // A host rejects the query until it has started the group. A new sender has started it
+            // by now, so ask again.
+            *query_state = QueryState {
                 senders: senders.len(),
-                late: refusals.late,
-                ..Refusals::default()
+                late: query_state.late,
+                ..QueryState::default()
             };
         }
         let peers = shared.peer_table.all();
@@ -266,13 +270,14 @@ impl SnapshotTransfers {
         let connected = peers.into_iter();
         let connected = connected.filter_map(|peer| Some((peer.node, peer.connection()?)));
         let connected: Vec<_> = connected.collect();
-        // The endpoint closes its socket when nothing holds it any more.
+        // Do not hold this across the wait: the endpoint closes its socket only when the last
+        // reference is gone.
         drop(shared);
         let asked = connected.iter();
-        let asked = asked.filter(|(node, _)| !refusals.nodes.contains(node));
+        let asked = asked.filter(|(node, _)| !query_state.nodes.contains(node));
         let mut answers: FuturesUnordered<_> = asked
             .map(|(node, connection)| {
-                let within = answered_within(connection.rtt(), refusals.late);
+                let within = answered_within(connection.rtt(), query_state.late);
                 let answer = bulk::ask(connection, &question, within);
                 async move { (*node, answer.await) }
             })
@@ -282,35 +287,36 @@ impl SnapshotTransfers {
             match answer {
                 Ok(TransferMessage::Limit {
                     sessions: Some(max),
-                }) => return usize::try_from(max).ok().map(Answer::Limit),
-                // It joins too, or has founded the group and applied nothing yet.
-                Ok(_) if asks == Asks::Everyone => {}
+                }) => return usize::try_from(max).ok().map(RoundResult::Limit),
+                // The peer is joining too, or is an initial member that has applied nothing yet.
+                Ok(_) if asks == LimitQuery::Everyone => {}
                 Ok(_) => {
-                    refusals.nodes.insert(node);
+                    query_state.nodes.insert(node);
                 }
                 Err(BulkError::Refused(_)) => {
-                    refusals.nodes.insert(node);
-                    refusals.is_older |= senders.contains(&node);
+                    query_state.nodes.insert(node);
+                    query_state.is_older |= senders.contains(&node);
                 }
-                // It is slow or lost, and may know the limit.
+                // The peer is slow or unreachable, and may know the limit.
                 Err(_) => is_complete = false,
             }
         }
-        refusals.late += u32::from(!is_complete);
-        // With this one they are a majority, without which no group begins.
-        let are_enough = asks == Asks::Everyone || 2 * refusals.nodes.len() >= others;
-        let has_refused_sender = refusals.nodes.iter().any(|node| senders.contains(node));
+        query_state.late += u32::from(!is_complete);
+        // Together with this node they are a majority, so the group cannot have started without
+        // them.
+        let are_enough = asks == LimitQuery::Everyone || 2 * query_state.nodes.len() >= others;
+        let has_refused_sender = query_state.nodes.iter().any(|node| senders.contains(node));
         if !is_complete || !are_enough || !has_refused_sender {
-            return Some(Answer::AskAgain);
+            return Some(RoundResult::AskAgain);
         }
-        if refusals.is_older {
+        if query_state.is_older {
             tracing::warn!(
-                "no node says how many sessions its group began with, for those that run it have an older release: this one \
-                 takes its own `sessions_max`, {}, which has to be that of the others",
+                "the nodes that run this group have an older release and cannot report its \
+                 session limit: using this node's `sessions_max`, {}, which must equal theirs",
                 limit.max()
             );
         }
-        Some(Answer::NoneKnows)
+        Some(RoundResult::NoneKnows)
     }
 }
 
@@ -318,7 +324,7 @@ impl SnapshotTransfers {
 mod tests {
     use super::*;
 
-    /// Such a node asked without end, and its group never had a leader.
+    /// Otherwise such a node would ask forever, and its group would never have a leader.
     #[test]
     fn a_node_far_away_has_time_to_answer_and_a_late_one_more_each_time() {
         for far in [0, 300, 1_200, 2_000].map(Duration::from_millis) {

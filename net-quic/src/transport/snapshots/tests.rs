@@ -6,7 +6,7 @@ use super::*;
 use crate::transport::bulk;
 use crate::{
     ClusterCa, Endpoint, EndpointConfig, Inbound, Limits, Role,
-    transport::endpoint::SNAPSHOTS_AT_ONCE,
+    transport::endpoint::CONCURRENT_SNAPSHOTS_MAX,
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -180,7 +180,7 @@ async fn snapshots_that_do_not_move_leave_room_for_messages() {
             epoch: Epoch::of_term(1),
             manifest: manifest(),
         };
-        bulk::say(&mut stream, &offer).await.unwrap();
+        bulk::write_message(&mut stream, &offer).await.unwrap();
         streams.push((stream, answers));
     }
     let piece = vec![0; 64 << 10];
@@ -231,7 +231,7 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     let shared = sender.shared.upgrade().unwrap();
     let sent = tokio::select! {
         sent = bulk::send(&shared, &sender, NodeId(2), manifest.epoch, &manifest) => sent,
-        () = verified => unreachable!("it waits for ever"),
+        () = verified => unreachable!("it waits forever"),
     };
     assert!(sent.is_ok(), "{sent:?}");
     assert_eq!(receiver.status().received, 1);
@@ -410,11 +410,11 @@ async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_
     let inbound = limit.admit(Arrivals(sender.clone()));
     inbound.receive(NodeId(2), 1, 1).await;
     assert!(arrived.try_recv().is_err(), "it would apply entries");
-    assert_eq!(joins.ask_limit(&limit, Asks::Everyone).await, None);
+    assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, None);
 
     let knows = SessionLimit::new(Arc::new(7.into()), true);
     transfers(two, "two").tell_limit(Arc::new(knows));
-    let told = joins.ask_limit(&limit, Asks::Everyone).await;
+    let told = joins.ask_limit(&limit, LimitQuery::Everyone).await;
     assert_eq!(told, Some(7));
     let waits = limit.delay(Arrivals(sender));
     let waiting = tokio::spawn(async move { waits.receive(NodeId(2), 2, 1).await });
@@ -434,10 +434,10 @@ async fn a_node_that_has_refused_is_asked_again_when_it_runs_the_group() {
     let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
     let joins = transfers(one, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
-    let mut refusals = limit::Refusals::default();
-    while refusals.nodes.is_empty() {
-        let answer = joins.ask_once(&limit, Asks::Everyone, &mut refusals);
-        assert_eq!(answer.await, Some(limit::Answer::AskAgain));
+    let mut query_state = limit::QueryState::default();
+    while query_state.nodes.is_empty() {
+        let answer = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
+        assert_eq!(answer.await, Some(limit::RoundResult::AskAgain));
     }
     // The initial member has applied nothing yet.
     let founds = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
@@ -445,20 +445,20 @@ async fn a_node_that_has_refused_is_asked_again_when_it_runs_the_group() {
     let (sender, _arrived) = mpsc::unbounded_channel();
     let inbound = limit.admit(Arrivals(sender));
     inbound.receive(NodeId(2), 1, 1).await;
-    let answer = joins.ask_once(&limit, Asks::Everyone, &mut refusals);
-    assert_eq!(answer.await, Some(limit::Answer::AskAgain));
-    assert!(refusals.nodes.is_empty(), "it does not refuse any more");
-    let late_founder = joins.ask_limit(&limit, Asks::Senders).await;
+    let answer = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
+    assert_eq!(answer.await, Some(limit::RoundResult::AskAgain));
+    assert!(query_state.nodes.is_empty(), "it does not refuse any more");
+    let late_founder = joins.ask_limit(&limit, LimitQuery::Senders).await;
     assert_eq!(late_founder, None, "the group has not begun");
     founds.confirm();
-    assert_eq!(joins.ask_limit(&limit, Asks::Senders).await, Some(7));
-    assert_eq!(joins.ask_limit(&limit, Asks::Everyone).await, Some(7));
+    assert_eq!(joins.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
+    assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, Some(7));
     std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Two initial members may start together long after the others.
 #[tokio::test]
-async fn a_founder_does_not_believe_another_one_that_knows_nothing_either() {
+async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let dir = std::env::temp_dir().join(format!("transfers-founders-{}", std::process::id()));
     let [one, two, three] = &connected([1, 2, 3]).await;
     let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
@@ -469,7 +469,7 @@ async fn a_founder_does_not_believe_another_one_that_knows_nothing_either() {
     let limit = known(false);
     let (sender, _arrived) = mpsc::unbounded_channel();
     limit.admit(Arrivals(sender)).receive(NodeId(2), 1, 1).await;
-    assert_eq!(founds.ask_limit(&limit, Asks::Senders).await, Some(7));
+    assert_eq!(founds.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
     std::fs::remove_dir_all(dir).unwrap();
 }
 

@@ -1,9 +1,9 @@
-//! A state machine whose state is as long as its commands.
+//! A state machine whose state grows with its commands.
 
 use bytes::Bytes;
 use consensus_core::{Index, StateMachine};
 
-/// Keeps everything.
+/// Stores every command.
 #[derive(Default)]
 pub struct Everything(pub Vec<Bytes>);
 

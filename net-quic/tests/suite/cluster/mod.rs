@@ -1,4 +1,4 @@
-//! Two-line clusters of real endpoints on loopback, with a real authority.
+//! Helpers for small clusters of real endpoints on loopback, with a real CA.
 #![allow(unreachable_pub)]
 
 mod everything;
@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 pub const CLUSTER: ClusterId = ClusterId(0xC0FFEE);
 pub const GROUP: GroupId = GroupId(1);
-/// Longer than anything here takes: a test that reaches it has failed.
+/// A timeout that only a failing test reaches.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +49,7 @@ pub struct Inbox {
 
 impl Inbound<Message> for Inbox {
     async fn receive(&self, from: NodeId, message: Message, _bytes: usize) {
-        // A test that no longer listens has seen what it wanted.
+        // The test may have dropped the receiver already.
         let _ = self.messages.send((from, message)).await;
     }
     fn unreachable(&self, node: NodeId) {
@@ -107,7 +107,7 @@ pub fn node(ca: &ClusterCa, id: u16, boot: u32) -> Node {
     start(config(identity, id, boot))
 }
 
-/// Gives all nodes, which are 1, 2, … in this order, the addresses of the others.
+/// Gives each node the addresses of the others. The nodes have IDs 1, 2, … in this order.
 pub fn introduce(nodes: &[&Node]) {
     let members: BTreeMap<NodeId, SocketAddr> = (1..)
         .map(NodeId)
@@ -145,7 +145,7 @@ impl Node {
         heard.expect("a message in time").expect("an open inbox")
     }
 
-    /// Waits until this node has lost another one.
+    /// Waits until this node reports a peer as unreachable.
     pub async fn loses(&mut self) -> NodeId {
         let lost = tokio::time::timeout(PATIENCE, self.lost.recv()).await;
         lost.expect("a loss in time").expect("an open endpoint")
@@ -156,7 +156,7 @@ impl Node {
     }
 }
 
-/// Gives back what it was called with.
+/// Echoes each request.
 pub struct Echo;
 
 impl Gateway for Echo {
@@ -185,7 +185,7 @@ pub fn client(ca: &ClusterCa, role: Role, nodes: &[&Node]) -> Client {
     .expect("a free port")
 }
 
-/// Changes members, although a busy machine may elect another leader meanwhile.
+/// Makes a membership change, retrying if a busy machine causes an election.
 pub async fn made<F: Future<Output = Result<Index, ManageError>>>(
     mut change: impl FnMut(Duration) -> F,
 ) {
@@ -195,7 +195,7 @@ pub async fn made<F: Future<Output = Result<Index, ManageError>>>(
         change(left)
     };
     let ended = until_known(PATIENCE, attempt).await;
-    // An attempt without an answer has made it.
+    // An earlier attempt succeeded, but its response was lost.
     let was_made = attempts > 1 && ended == Err(ManageError::Impossible);
     assert!(ended.is_ok() || was_made, "{ended:?}");
 }

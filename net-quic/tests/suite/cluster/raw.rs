@@ -1,4 +1,4 @@
-//! A malicious client, on the cluster of these tests.
+//! A misbehaving client for the cluster of these tests.
 
 use super::CLUSTER;
 use consensus_core::NodeId;

@@ -1,4 +1,4 @@
-//! A node with one group, at rest.
+//! Quiescence on a single-group node.
 
 use super::hosts::{Sum, add};
 use crate::cluster::{CLUSTER, PATIENCE, until};
@@ -11,7 +11,7 @@ use net_quic::{
 use raft::Raft;
 use std::{collections::BTreeMap, sync::mpsc, time::Duration};
 
-/// Waits until no node sends any more.
+/// Waits until all nodes have stopped sending.
 async fn rest(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
     let sent = || -> u64 {
         let counts = nodes.values().map(|node| node.counts().messages_sent);
@@ -20,7 +20,7 @@ async fn rest(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
     let rested = tokio::time::timeout(PATIENCE, async {
         loop {
             let before = sent();
-            // A busy machine may hold up all heartbeats for a while.
+            // A busy machine may delay all heartbeats for a while.
             tokio::time::sleep(Duration::from_secs(1)).await;
             if sent() == before {
                 return;
@@ -30,9 +30,9 @@ async fn rest(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
     rested.await.expect("the group comes to rest");
 }
 
-/// Its process lives on and sends signs of life, and no request wakes the others.
+/// Its process keeps sending liveness probes, and no request wakes the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_application_ends_at_rest_is_replaced() {
+async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let addresses: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(3)).collect();
     let (mut nodes, mut holds) = (BTreeMap::new(), BTreeMap::new());

@@ -35,7 +35,7 @@ impl StateMachine for Failing {
     }
 }
 
-/// No state is kept from then on, so nothing else would end the backup.
+/// No snapshot is written after that, so the backup would otherwise wait forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let hosts = Hosts::start("backup").await;

@@ -1,4 +1,4 @@
-//! Files that hang or fail when a test wants it.
+//! A file system that hangs or fails on request.
 #![allow(unreachable_pub)]
 
 use consensus_core::storage::wal::{FileSystem, LogFile, RealFileSystem};
@@ -9,20 +9,20 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard},
 };
 
-/// The operating system's files.
+/// Wraps the real file system.
 #[derive(Clone, Default)]
 pub struct Files(Arc<(Mutex<State>, Condvar)>);
 
 #[derive(Default)]
 struct State {
-    /// Syncs of this group's founding file wait.
+    /// Syncs of this group's `founding` file block.
     held: Option<u32>,
     is_waited_for: bool,
     /// The next snapshot cannot be deleted.
     keeps_snapshot: bool,
-    /// Files that were made by this take nothing more.
+    /// Writes to files that were created through this wrapper fail.
     is_full: bool,
-    /// No room can be set aside.
+    /// Preallocation fails.
     has_no_room: bool,
 }
 
@@ -31,12 +31,12 @@ impl Files {
         self.0.0.lock().unwrap()
     }
 
-    /// What a group belongs to is not written before `release`.
+    /// Blocks the write of the group's `founding` file until `release`.
     pub fn hold(&self, group: u32) {
         self.state().held = Some(group);
     }
 
-    /// Whether somebody waits for that.
+    /// Whether a write is blocked.
     pub fn is_waited_for(&self) -> bool {
         self.state().is_waited_for
     }
@@ -46,12 +46,12 @@ impl Files {
         self.0.1.notify_all();
     }
 
-    /// The disk has no room from now on, or has some again.
+    /// Makes the disk full, or frees it again.
     pub fn fill(&self, is_full: bool) {
         self.state().is_full = is_full;
     }
 
-    /// From now on only the room that has been set aside can be written, and small files.
+    /// From now on, only preallocated space and small files can be written.
     pub fn take_room(&self) {
         self.state().has_no_room = true;
     }
@@ -63,7 +63,7 @@ impl Files {
         }
     }
 
-    /// One removal of a snapshot will fail.
+    /// Makes the next deletion of a snapshot fail.
     pub fn keep_snapshot(&self) {
         self.state().keeps_snapshot = true;
     }
@@ -109,7 +109,7 @@ impl FileSystem for Files {
     }
 }
 
-/// A file, and the group in whose own folder it is.
+/// A file, and the group whose directory it is in.
 struct OfGroup(Files, Option<u32>, Box<dyn LogFile>);
 
 impl LogFile for OfGroup {

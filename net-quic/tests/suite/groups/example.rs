@@ -18,22 +18,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Its supervisor could not start it again otherwise.
+/// Otherwise its supervisor could not restart it.
 #[test]
 fn the_example_ends_with_a_message_when_its_disk_fails() {
     let dir = std::env::temp_dir().join(format!("many-groups-{}", std::process::id()));
     let nodes = Processes::new(example("net-quic", "many_groups"), dir, 3);
     let node = nodes.command(&["run", "1"]);
-    // A process that ignores the signal gets an error when it writes more than it may.
+    // With the signal ignored, a write beyond the file size limit returns an error.
     let mut shell = Command::new("sh");
     shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]);
     shell.arg(node.get_program()).args(node.get_args());
     let mut failing = shell.stderr(Stdio::piped()).spawn().unwrap();
-    // A node whose log nobody reads would wait.
+    // Drain the log output, or the node would block on the pipe.
     let stderr = failing.stderr.take().unwrap();
     let message = thread::spawn(|| io::read_to_string(stderr).unwrap());
     nodes.run(NodeId(2));
-    // Of two nodes both are needed, so node 1 has started its last group.
+    // A quorum needs both nodes, so a response shows that node 1 has started its last group.
     let began = Instant::now();
     while let Err(why) = nodes.ask(&["add", "100"]) {
         assert!(began.elapsed() < Duration::from_secs(120), "{why}");
@@ -67,7 +67,7 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     let addresses = first.get_args().nth(1).unwrap().to_str().unwrap();
     let addresses: Vec<_> = addresses.split(',').map(|at| at.parse().unwrap()).collect();
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
-    // Node 1 has forgotten what it has promised in a group 7, and may not found another.
+    // Node 1 has lost its promises in group 7, so it may not bootstrap that group again.
     let settings = cluster.host_settings(NodeId(1)).unwrap();
     let host = cluster.start_host(settings).await.unwrap();
     let settings = ReplicaSettings::<Raft>::new(GroupId(7), [NodeId(1)]);
@@ -82,7 +82,7 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     first.stderr(File::create(&messages).unwrap());
     nodes.run_as(NodeId(1), first);
     nodes.run(NodeId(2));
-    // Of two nodes both are needed.
+    // A quorum needs both nodes.
     let began = Instant::now();
     while let Err(why) = nodes.ask(&["add", "8"]) {
         assert!(began.elapsed() < Duration::from_secs(120), "{why}");

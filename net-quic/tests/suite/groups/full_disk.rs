@@ -25,7 +25,7 @@ use std::{
 
 const GROUPS: [u32; 2] = [7, 8];
 
-/// Three hosts, each with a disk of its own.
+/// Three hosts, each with its own disk.
 struct Disks<A: LogProtocol> {
     dir: PathBuf,
     files: BTreeMap<NodeId, Files>,
@@ -88,7 +88,7 @@ impl<A: LogProtocol> Disks<A> {
     }
 }
 
-/// One command that takes some room.
+/// A large command.
 fn long() -> String {
     format!("{:0>8000}", 1)
 }
@@ -122,7 +122,7 @@ async fn another_node_leads<A: LogProtocol>() {
     assert!(disks.is_full(full));
 }
 
-/// All groups that the node led stood still, although the others had room.
+/// Otherwise all groups that the node leads would stall, although the other nodes have space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_hands_each_of_its_groups_to_a_node_with_room() {
     another_node_leads::<Raft>().await;
@@ -138,7 +138,7 @@ async fn reads_go_on<A: LogProtocol>() {
         while writer.call(long()).await.is_ok() {}
         std::future::pending().await
     };
-    // They do not fill up at the same entry, and no more is written once most are full.
+    // The disks fill at different entries, and writes stop once a majority is full.
     let is_over = || {
         let full = FOUNDERS.into_iter().filter(|node| disks.is_full(*node));
         let replica = &disks.replicas[&(GROUPS[0], FOUNDERS[0])];

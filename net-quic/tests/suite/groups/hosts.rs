@@ -22,11 +22,11 @@ use std::{
 
 pub const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// Adds numbers. Its application may fail, as its users' may.
+/// Adds numbers, and can be made to fail like a user's application.
 #[derive(Default)]
 pub struct Sum {
     pub sum: u64,
-    /// `hang` waits until the other end is gone.
+    /// The command `hang` blocks until the sender is dropped.
     pub released: Option<mpsc::Receiver<()>>,
 }
 
@@ -70,7 +70,7 @@ impl StateMachine for Sum {
     }
 }
 
-/// Hosts 1, 2 and 3, and everything that belongs to them.
+/// Hosts 1, 2 and 3 with their replicas and files.
 pub struct Hosts {
     pub dir: PathBuf,
     pub limits: net_quic::Limits,
@@ -117,7 +117,7 @@ impl Hosts {
         self.dir.join(id.to_string())
     }
 
-    /// At its former address, if it had one.
+    /// Starts a host, at its previous address if it had one.
     pub async fn start_host(&mut self, id: u16) {
         let node = NodeId(id);
         let identity = self.ca.issue(Role::Node(node)).unwrap();
@@ -138,7 +138,7 @@ impl Hosts {
     ) -> Result<(), StartError> {
         let group = settings.group.0;
         let host = &self.hosts[&id];
-        // Each group has snapshots of its own.
+        // Each group has its own snapshots.
         let limits = Limits {
             snapshot_bytes: 30,
             ..Limits::default()
@@ -157,7 +157,8 @@ impl Hosts {
         }
     }
 
-    /// Starts groups that take no snapshots, and whose applications hang when they are told to, until what this returns is dropped.
+    /// Starts groups without snapshots, whose applications hang on request until the result is
+    /// dropped.
     pub async fn start_hanging(&mut self, groups: RangeInclusive<u32>) -> Vec<mpsc::Sender<()>> {
         let mut releases = Vec::new();
         for group in groups {
@@ -204,5 +205,5 @@ pub async fn add(session: &mut Session, number: u64) -> u64 {
     str::from_utf8(&sum).unwrap().parse().unwrap()
 }
 
-/// Not for ever.
+/// A short timeout.
 pub const SOON: Duration = Duration::from_secs(5);

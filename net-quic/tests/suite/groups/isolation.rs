@@ -1,4 +1,4 @@
-//! What goes wrong in one group is that group's alone.
+//! A failure in one group does not affect the others.
 
 use super::hosts::{FOUNDERS, Hosts, SOON, add, session};
 use crate::cluster::{PATIENCE, until};
@@ -32,7 +32,8 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
         let is_failed = |id: &u16| matches!(state(&hosts, *id, 1), Some(GroupState::Failed(why)) if why.contains("as the test"));
         (1..=3).filter(is_failed).collect::<Vec<_>>()
     };
-    // The leader first, then the next one. The third may never learn that the command is committed.
+    // The leader fails first, then its successor. The third replica may never learn that the
+    // command is committed.
     until("two replicas have failed", || failed().len() >= 2).await;
     let failed = failed();
     #[cfg(feature = "monitor")]
@@ -52,8 +53,8 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
     assert_eq!(add(&mut two, 3).await, 5);
     assert_eq!(add(&mut session(&client, 3).await, 4).await, 4);
 
-    // A replica that has ended may be started again, and reads its records while others write theirs. This program
-    // fails at the same command.
+    // A stopped replica can be restarted, and reads its records while other groups write. This
+    // application fails at the same command again.
     let settings = || ReplicaSettings::new(GroupId(1), FOUNDERS);
     hosts.try_start(failed[0], settings()).await.unwrap();
     let twice = hosts.try_start(2, ReplicaSettings::new(GroupId(2), FOUNDERS));
@@ -67,7 +68,7 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
     assert_eq!(add(&mut two, 1).await, 6);
 }
 
-/// The client would take it to the next leader, and so on until no node is left.
+/// Otherwise the client would retry it at each new leader until no node was left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_at_which_the_application_panics_is_refused_and_hurts_no_replica() {
     let mut hosts = Hosts::start("queries").await;
@@ -87,7 +88,7 @@ async fn a_query_at_which_the_application_panics_is_refused_and_hurts_no_replica
     }
 }
 
-/// A client has one connection to a node for all groups, and calls that it has given up stay open there.
+/// All groups share a client's connection to a node, where abandoned requests stay in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() {
     let limits = net_quic::Limits {
@@ -126,7 +127,7 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn applications_that_hang_leave_the_other_groups_serving() {
     let mut hosts = Hosts::start("hangs").await;
-    // More than there are threads.
+    // More hung groups than threads.
     let releases = hosts.start_hanging(1..=4).await;
     hosts.start_groups([5]).await;
     let client = hosts.client(Role::Client);

@@ -1,4 +1,4 @@
-//! How long calls to healthy groups take beside a group whose application hangs, panics or lags.
+//! The latency of healthy groups beside a group whose application hangs, panics or lags.
 //! `HOSTED_ROUNDS=9 cargo test -p net-quic --test suite groups::latency -- --nocapture` prints it.
 
 use super::hosts::{Hosts, SOON, add, session};
@@ -11,15 +11,15 @@ use std::{
 };
 
 const HEALTHY: RangeInclusive<u32> = 1..=8;
-/// Of each healthy group, in one turn.
+/// Requests per healthy group and round.
 const CALLS: u64 = 100;
-/// So many clients keep calling the other group.
+/// The number of clients that keep calling the faulty group.
 const CALLERS: usize = 4;
 
-/// What the callers of the other group send. The others are compared with the turn in which it is idle.
+/// The commands for the faulty group. The round in which it is idle is the baseline.
 const COMMANDS: [Option<&str>; 4] = [None, Some("hang"), Some("panic"), Some("lag")];
 
-/// The times of all calls in a turn of the healthy groups, each of which has counted to `before`; shortest first.
+/// The sorted latencies of one round over the healthy groups, whose counters start at `before`.
 async fn turn(sessions: &mut [Session], before: u64) -> Vec<Duration> {
     let calls = async |session: &mut Session| {
         let mut times = Vec::new();
@@ -35,7 +35,7 @@ async fn turn(sessions: &mut [Session], before: u64) -> Vec<Duration> {
     times
 }
 
-/// Calls again and again. Never returns.
+/// Sends requests forever.
 async fn insist(mut session: Session, command: Option<&'static str>) {
     let Some(command) = command else {
         return future::pending().await;

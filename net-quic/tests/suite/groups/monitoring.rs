@@ -1,4 +1,4 @@
-//! What a host shows to operators and to a monitoring system: a full disk, and nodes that groups have removed.
+//! A host's status and metrics with a full disk, and with nodes that groups have removed.
 
 use super::{
     hosts::{Hosts, Sum, add, session},
@@ -20,7 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The answer of the monitoring at `address`, status and all.
+/// The full HTTP response of the monitoring server at `address`.
 async fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let question = format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n");
@@ -30,18 +30,19 @@ async fn get(address: SocketAddr, path: &str) -> String {
     answer
 }
 
-/// Removes a node from a group that has just been used, and has the node notice.
+/// Removes a node from a recently active group, and makes the node notice.
 async fn remove(hosts: &Hosts, group: u32, node: u16) {
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     add(&mut session(&client, group).await, 1).await;
     let (group, node) = (GroupId(group), NodeId(node));
     let operator = operator.group(group);
     made(|left| operator.remove(node, left)).await;
-    // On a slow machine the group may rest by now. A call wakes the node's replica, which then misses its leader.
+    // On a slow machine the group may be quiescent by now. A request wakes the replica, which then
+    // misses its leader.
     let _ = client.group(group).read_at(node, "", PATIENCE).await;
 }
 
-/// Operators see that in the list of nodes.
+/// Operators see this in the list of nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_shows_that_its_disk_is_full() {
     let alone = Alone::new("full");
@@ -81,7 +82,7 @@ async fn a_host_shows_that_its_disk_is_full() {
     host.shutdown().await;
 }
 
-/// The alert for certificates that end would stay silent.
+/// Otherwise the alert for expiring certificates would never fire.
 #[tokio::test]
 async fn a_host_without_groups_shows_when_its_certificate_ends() {
     let hosts = Hosts::start("bare").await;
@@ -92,7 +93,8 @@ async fn a_host_without_groups_shows_when_its_certificate_ends() {
     );
 }
 
-/// A load balancer would send its other groups no more requests, and an alert would never end.
+/// Otherwise a load balancer would stop routing to its other groups, and an alert would never
+/// clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     let mut hosts = Hosts::start("ready").await;
@@ -124,8 +126,8 @@ async fn until_ready(address: SocketAddr) {
     assert!(ready.is_ok(), "{}", get(address, "/readyz").await);
 }
 
-/// A start function may return the replicas alone. A load balancer would send them no requests, and the log could not be
-/// kept short.
+/// A start function may return only the replicas. Readiness probes and log reclamation must
+/// continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_goes_on_without_its_handle_until_its_last_replica_has_ended() {
     let alone = Alone::new("handle");
@@ -147,9 +149,9 @@ async fn a_host_goes_on_without_its_handle_until_its_last_replica_has_ended() {
     alone.host().await.shutdown().await;
 }
 
-/// An alert for lost peers would never end.
+/// Otherwise the alert for lost peers would never clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_all_groups_have_removed_is_no_lost_peer() {
+async fn an_initial_member_removed_from_all_groups_is_not_a_lost_peer() {
     let mut hosts = Hosts::start("founder").await;
     hosts.start_groups([7, 8]).await;
     for group in [7, 8] {

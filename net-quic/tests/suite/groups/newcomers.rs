@@ -23,7 +23,7 @@ async fn start(
     started.await.unwrap()
 }
 
-/// The others accept the connection of the new disk. The messages of group 0 name no replica.
+/// The other hosts accept the new disk's connection, and messages of group 0 name no replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     let dir = format!("readmitted-{}", std::process::id());
@@ -51,7 +51,8 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         assert_eq!(add(&mut session, 1).await, 1);
         forgotten.push(session);
     }
-    // A host that has never met the old disk takes the new one for the founder's.
+    // Wait for the record: a host that has never seen the old disk would accept the new one as the
+    // initial member's.
     let met = cluster.data(NodeId(1)).join("groups/met/founding");
     until("node 1 has met node 3", || {
         fs::read_to_string(&met).is_ok_and(|met| met.contains("disk 3"))
@@ -70,14 +71,14 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     made(|left| of_group.readmit(with(), left)).await;
     until("the port is free", || UdpSocket::bind(addresses[2]).is_ok()).await;
     let host = cluster.start_host(settings).await.unwrap();
-    // The program starts as always.
+    // The program starts as usual.
     for group in groups {
         let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
         replicas.insert((three, group), replica);
     }
     made(|left| of_group.promote(three, left)).await;
 
-    // It is connected with the new disk before group 0 knows its members.
+    // The new disk connects before group 0 knows its members.
     replicas.retain(|(node, _), _| *node != one);
     hosts.remove(&one).unwrap().shutdown().await;
     until("the port is free", || UdpSocket::bind(addresses[0]).is_ok()).await;
@@ -119,7 +120,7 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// It has forgotten its promises, as one with an empty disk.
+/// It has lost its promises, like a host with a blank disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_in_memory_does_not_vote_again_after_a_restart() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
@@ -155,7 +156,7 @@ async fn a_host_in_memory_does_not_vote_again_after_a_restart() {
     hosts.insert(three, start(three).await);
     until("it is connected again", || meets(&hosts[&one].1)).await;
     assert_eq!(add(&mut session, 1).await, 2);
-    // The next leader needs the vote of another.
+    // The next leader needs another node's vote.
     let group = client.group(GROUP);
     let led = group.transfer_leadership(Some(two), PATIENCE).await;
     assert_eq!(led, Ok(two));
@@ -166,9 +167,9 @@ async fn a_host_in_memory_does_not_vote_again_after_a_restart() {
     assert!(session.call("1").await.is_err(), "one of three has decided");
 }
 
-/// The others had met it with another one, and were down when that was replaced.
+/// The other hosts know its earlier disk, and were down when that was replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_was_new_before_a_group_was_founded_is_a_founders() {
+async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     let mut hosts = Hosts::start("renewed").await;
     for id in [1, 2] {
         let file = hosts.data(id).join("groups/met/founding");
@@ -184,7 +185,7 @@ async fn a_disk_that_was_new_before_a_group_was_founded_is_a_founders() {
     node::init(&hosts.data(3), CLUSTER, NodeId(3)).unwrap();
 
     hosts.start_host(1).await;
-    // A mistake, which can be corrected while nothing is written.
+    // A wrong member list, which can be corrected while nothing has been written.
     let settings = ReplicaSettings::new(GROUP, [1, 3].map(NodeId));
     hosts.try_start(1, settings).await.unwrap();
     let mistaken = hosts.replicas.remove(&(1, GROUP.0)).unwrap();
@@ -251,7 +252,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     made(|left| operator.promote(node, left)).await;
     hosts.insert(node, (replica, host));
 
-    // Three of four decide: both vote.
+    // A quorum is three of four, so both new disks must vote.
     let (replica, host) = hosts.remove(&NodeId(1)).unwrap();
     drop(replica);
     host.shutdown().await;
@@ -260,7 +261,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let _ = fs::remove_dir_all(&dir);
 }
 
-/// Gives node 4 an empty disk, and has all groups take it in as a voter.
+/// Gives node 4 a blank disk, and adds it as a voter to all groups.
 async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
     let node = NodeId(4);
     let _ = fs::remove_dir_all(hosts.data(4));
@@ -277,7 +278,8 @@ async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
     }
 }
 
-/// Its log names the disk before. It took nothing from the leader, and so never learned of the new one.
+/// Its log still lists the previous disk. If it rejected the leader's messages, it would never
+/// learn of the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_new_one() {
     let mut hosts = Hosts::start("missed").await;
@@ -294,7 +296,7 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
             names_its_disk(&hosts, group)
         })
         .await;
-        // On disk too: three of four decide, so it has to acknowledge this.
+        // A quorum is three of four, so this node has to store and acknowledge the command.
         let third = hosts.replicas.remove(&(3, group.0)).unwrap();
         third.shutdown().await.unwrap();
         add(&mut session(&hosts.client(Role::Client), group.0).await, 1).await;

@@ -1,4 +1,4 @@
-//! A group that is hardly used, beside one that writes.
+//! A mostly idle group beside a busy one.
 
 use super::hosts::{Sum, add, session};
 use crate::cluster::{CLUSTER, until};
@@ -29,8 +29,8 @@ async fn start(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Ra
     started.await.unwrap()
 }
 
-/// They share a log, of which only the oldest part can be deleted: a few entries without a snapshot would keep it for
-/// ever.
+/// They share a log that is truncated only from the front, so a few entries without a snapshot
+/// would pin it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_group_does_not_keep_the_log_of_all() {
     let name = format!("quiet-{}", std::process::id());
@@ -54,7 +54,7 @@ async fn a_quiet_group_does_not_keep_the_log_of_all() {
         settings
     };
     let host = Host::start(settings()).await.unwrap();
-    // As many bytes of commands as the quiet group will never have.
+    // A snapshot interval that the quiet group never reaches.
     let quiet = start(&host, QUIET, 1 << 30).await;
     let busy = start(&host, BUSY, 32 << 10).await;
     let identity = ca.issue(Role::Client).unwrap();

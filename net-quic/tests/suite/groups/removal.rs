@@ -11,8 +11,8 @@ use std::time::Duration;
 
 const GROUP: GroupId = GroupId(7);
 
-/// Node 3 gives its replica up without the group's knowledge and starts another, and node 2 stops: the leader that
-/// is left must not count the new replica for the one that had made promises.
+/// Node 3 removes its replica without a membership change and starts another, and node 2 stops. The
+/// leader must not count the new replica in place of the one that made promises.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
     let mut hosts = Hosts::start("removal").await;
@@ -52,7 +52,7 @@ async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
     );
     assert_eq!(add(&mut eight, 1).await, 3);
 
-    // It is taken in under its new identity, which differs from its disk's.
+    // The group adds it under its new identity, which differs from its disk ID.
     hosts
         .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
         .await
@@ -75,7 +75,7 @@ async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         .unwrap();
     assert_eq!(add(&mut seven, 1).await, 3);
 
-    // It is the same replica after a restart, also for one that has missed the change.
+    // It keeps its identity across a restart, also towards a node that has missed the change.
     hosts.stop(3).await;
     hosts.start_host(3).await;
     hosts.try_start(3, joining()).await.unwrap();
@@ -107,7 +107,7 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     let founders = ReplicaSettings::new(GROUP, FOUNDERS);
     let refused = hosts.try_start(1, founders).await.unwrap_err();
     let why = refused.to_string();
-    assert!(why.contains("a number that was never used"), "{why}");
+    assert!(why.contains("a new group ID"), "{why}");
     hosts.stop(1).await;
     hosts.start_host(1).await;
     let left: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();

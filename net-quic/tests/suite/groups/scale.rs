@@ -1,4 +1,5 @@
-//! How much a group costs. `HOSTED_GROUPS=1000 cargo test -p net-quic --test suite scale -- --nocapture` prints it.
+//! The cost of a group.
+//! `HOSTED_GROUPS=1000 cargo test -p net-quic --test suite scale -- --nocapture` prints it.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
@@ -16,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Of this process, in KiB.
+/// The memory of this process, in KiB.
 fn memory() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -24,8 +25,8 @@ fn memory() -> u64 {
     number.expect("the kernel names it")
 }
 
-/// Processor time of this process so far.
-fn processor() -> Duration {
+/// The CPU time of this process so far.
+fn cpu_time() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let fields = stat.rsplit(')').next().unwrap().split_whitespace();
     // Ticks of 10 ms, in user mode and in the kernel.
@@ -53,12 +54,13 @@ async fn groups_that_start_together_all_serve() {
     let [one, two, three] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], groups));
     let replicas = tokio::try_join!(one, two, three).unwrap();
     let started = began.elapsed();
-    // Together: each asks its group, which would wake one after the other.
+    // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
+    // one.
     let all = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
     let ready = join_all(all.map(|replica| replica.wait_until_ready())).await;
     assert!(ready.iter().all(Option::is_some));
     let ready = began.elapsed();
-    // Other tests may have given some back meanwhile.
+    // Other tests may have freed memory meanwhile.
     let each = memory().saturating_sub(before) / u64::from(3 * groups);
     println!("{groups} groups: started in {started:?}, led in {ready:?}, {each} KiB a replica");
     let client = hosts.client(Role::Client);
@@ -81,18 +83,18 @@ async fn groups_that_start_together_all_serve() {
     };
     println!("led by nodes 1, 2, 3: {:?}", [1, 2, 3].map(led));
     if wanted.is_some() {
-        // They are at rest by then.
+        // The groups are quiescent by then.
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let (before, began) = (processor(), Instant::now());
+        let (before, began) = (cpu_time(), Instant::now());
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let used = (processor() - before).div_duration_f64(began.elapsed()) / 3.0;
+        let used = (cpu_time() - before).div_duration_f64(began.elapsed()) / 3.0;
         println!("idle: {:.1} % of a core for each node", 100.0 * used);
     }
 }
 
-/// What idle groups cost: their members send nothing, and two nodes a sign of life now and then.
+/// Members of idle groups send nothing, and each pair of nodes only periodic liveness probes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_groups_rest_and_serve_again_at_once() {
+async fn idle_groups_quiesce_and_wake_on_request() {
     let mut hosts = Hosts::start("rest").await;
     hosts.start_groups(1..=GROUPS_AT_REST).await;
     let client = hosts.client(Role::Client);
@@ -106,7 +108,7 @@ async fn idle_groups_rest_and_serve_again_at_once() {
         let messages = hosts.map(|host| host.stats().count(Counter::SentControl));
         messages.sum::<u64>()
     };
-    // Awake they send four messages a heartbeat interval each, twenty times a second.
+    // An active group sends four messages per heartbeat interval, twenty times per second.
     let began = Instant::now();
     loop {
         let before = sent();
@@ -122,7 +124,7 @@ async fn idle_groups_rest_and_serve_again_at_once() {
     for session in &mut sessions {
         assert_eq!(add(session, 1).await, 2);
     }
-    // Without a request nobody would miss the leaders: the next one wakes the others.
+    // The next request wakes the followers, which then notice that their leaders are gone.
     hosts.stop(1).await;
     for session in &mut sessions {
         assert_eq!(add(session, 1).await, 3);

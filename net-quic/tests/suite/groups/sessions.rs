@@ -1,4 +1,4 @@
-//! Sessions that their group has forgotten.
+//! Session expiry on hosts.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
 use crate::cluster::{PATIENCE, until};
@@ -29,8 +29,8 @@ async fn start(hosts: &mut Hosts, sessions_max: usize) {
     }
 }
 
-/// Its log is read again, and its sessions must not expire earlier than they did. Nor may they expire earlier than those of the
-/// other replicas, however short the log was at its restart.
+/// On replay, its sessions must not expire earlier than they originally did or than on the other
+/// replicas, however short the log was at the restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_keeps_the_limit_of_sessions_with_which_it_began() {
     let mut hosts = Hosts::start("sessions-max").await;

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 const GROUPS: u32 = 48;
 const CALLS: u64 = 40;
 
-/// Syncs of all disks for each call, with `GROUPS` clients spread over `groups` groups, which are numbered from
-/// `first` on.
+/// The syncs per request across all disks, with `GROUPS` clients spread over `groups` groups whose
+/// IDs start at `first`.
 async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
     let client = hosts.client(Role::Client);
     let mut sessions = Vec::new();
@@ -50,8 +50,8 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     hosts.start_groups(1..=GROUPS + 1).await;
     syncs_a_call(&hosts, GROUPS + 1, 1).await;
     let many = syncs_a_call(&hosts, 1, GROUPS).await;
-    // Each call is forced to disk by three nodes. If each group had a disk of its own, it would be three syncs. How many
-    // share one depends on how long the disk takes: on a fast one fewer do.
+    // Three nodes force each request to disk, so without sharing it would take three syncs. The
+    // faster the disk, the fewer requests share one.
     assert!(many < 2.5, "{many} syncs a call");
 
     let kept = |group| {
@@ -71,7 +71,7 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
             is_raft && hosted.state == GroupState::Stopped && hosted.founders.is_some()
         }));
     }
-    // The last one is not started: it is kept.
+    // The last group is not started, but its records are retained.
     hosts.start_groups(1..=GROUPS).await;
     let client = hosts.client(Role::Client);
     for group in 1..=GROUPS {

@@ -1,4 +1,4 @@
-//! Starts, ends and removals on one host that meet each other.
+//! Races between starts, stops and removals on one host.
 #![allow(unreachable_pub)]
 
 use super::{disk::Files, hosts::Sum};
@@ -20,7 +20,7 @@ use std::{
 pub const NODE: NodeId = NodeId(1);
 const GROUP: GroupId = GroupId(7);
 
-/// A node alone.
+/// A single host.
 pub struct Alone {
     pub dir: PathBuf,
     pub ca: ClusterCa,
@@ -29,7 +29,7 @@ pub struct Alone {
 
 impl Drop for Alone {
     fn drop(&mut self) {
-        // A test that fails would wait for it for ever.
+        // A failing test would otherwise hang on the blocked write.
         self.files.release();
         self.files.fill(false);
         let _ = fs::remove_dir_all(&self.dir);
@@ -73,7 +73,8 @@ async fn found(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, StartEr
     started.await
 }
 
-/// Its file `founding` would be replaced, and its snapshots deleted, while the new replica runs.
+/// Otherwise its `founding` file would be replaced, and its snapshots deleted, while the new
+/// replica runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended() {
     let alone = Alone::new("given-up");
@@ -101,7 +102,7 @@ async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended
     host.shutdown().await;
 }
 
-/// An operator has tidied up, or copied the data folder without what is below it.
+/// An operator has cleaned up, or copied the data directory without its subdirectories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
     let alone = Alone::new("unfounded");
@@ -122,7 +123,7 @@ async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
         let why = refused.unwrap_err().to_string();
         assert!(why.contains("groups/7/founding is missing"), "{why}");
     }
-    // The way out.
+    // The remedy that the error names.
     host.remove(GROUP).await.unwrap();
     let founder = found(&host, GROUP).await;
     assert!(
@@ -137,7 +138,7 @@ async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
 async fn a_replica_that_was_shut_down_starts_again_at_once() {
     let alone = Alone::new("again");
     let host = alone.host().await;
-    // A task of the runtime: it may go on before any other task learns of the end.
+    // Spawn a task, which may run before any other task learns that the replica has stopped.
     let again = tokio::spawn(async move {
         for _ in 0..100 {
             let replica = found(&host, GROUP).await.unwrap();
@@ -149,7 +150,7 @@ async fn a_replica_that_was_shut_down_starts_again_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_shuts_down_ends_the_starts_under_way_and_refuses_others() {
+async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
     let alone = Alone::new("closing");
     let host = alone.host().await;
     alone.files.hold(GROUP.0);
@@ -174,7 +175,7 @@ async fn a_host_that_shuts_down_ends_the_starts_under_way_and_refuses_others() {
         matches!(started, Err(StartError::ShuttingDown { .. })),
         "{started:?}"
     );
-    // Nothing has the log any more.
+    // The log is no longer locked.
     alone.host().await.shutdown().await;
 }
 
@@ -214,13 +215,13 @@ async fn snapshots_that_a_removal_has_left_are_deleted_later() {
         assert!(matches!(failed, Err(StartError::Log(_))), "{failed:?}");
         assert_eq!(left(group), 1);
     }
-    // By the next replica, which has nothing to do with them.
+    // The next replica deletes the leftover snapshots.
     let settings = ReplicaSettings::<Raft>::joining(other, [NodeId(2)]);
     let joining = host.start_replica(settings, Limits::default(), Sum::default());
     let joining = joining.await.unwrap();
     assert_eq!(left(other), 0);
 
-    // By the next start of the host.
+    // So does the next start of the host.
     joining.shutdown().await.unwrap();
     host.shutdown().await;
     let host = alone.host().await;

@@ -1,4 +1,4 @@
-//! Groups without a replica, and groups whose applications hang, on a host with others.
+//! Stopped groups and groups with hung applications, on a host with healthy ones.
 
 use super::{
     hosts::Sum,
@@ -32,7 +32,7 @@ async fn start(host: &Host, group: u32, machine: Sum) -> ReplicaNode<Raft> {
     replica
 }
 
-/// Adds `number` by a command of 1 KiB.
+/// Adds `number` with a command of 1 KiB.
 async fn add(replica: &ReplicaNode<Raft>, sequence: u64, number: u64) -> Answer {
     let body = format!("{number:01024}").into();
     let call = replica.handle().call(ClientId(1), Sequence(sequence), body);
@@ -54,8 +54,8 @@ fn segments(alone: &Alone) -> Vec<OsString> {
     segments
 }
 
-/// A command at which its application panics stops a group at every node. Then all disks would be full at about the same
-/// time, and all groups stop.
+/// A command that panics the application stops its group on every node. If that pinned the log, all
+/// disks would fill at about the same time and stop all groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     const SILENT: [u32; 2] = [1, 3];
@@ -70,7 +70,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
         })
     };
     let mut running = host().await;
-    // Its records have to be read from the log, and after a restart they are in memory.
+    // The records are first read from the log, and after a restart are already in memory.
     for start_number in 1..=2 {
         for group in SILENT {
             let silent = start(&running, group, Sum::default()).await;
@@ -106,7 +106,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     running.shutdown().await;
 }
 
-/// Tokio has a limited number of threads for work that blocks.
+/// Tokio's blocking pool has a limited number of threads.
 #[test]
 fn applications_that_hold_every_thread_do_not_keep_a_host_from_its_end() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -137,7 +137,8 @@ fn applications_that_hold_every_thread_do_not_keep_a_host_from_its_end() {
         let is_busy = |replica: &ReplicaNode<Raft>| replica.counts().service_busy_ns > 0;
         until("they hang", || replicas.iter().all(is_busy)).await;
 
-        // Not a bound: without threads of its own it would never end.
+        // This is not a performance bound: shutdown would hang forever if it needed the blocking
+        // pool.
         let ended = timeout(3 * PATIENCE, host.shutdown()).await;
         ended.expect("the host ends");
         healthy.shutdown().await.expect("its application is well");

@@ -1,4 +1,4 @@
-//! A node that was started without a host becomes one, and a client of the last release goes on.
+//! A single-group node becomes a host, and a client of the previous release keeps working.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add};
 use crate::cluster::{CLUSTER, PATIENCE, until};
@@ -12,12 +12,12 @@ use raft::Raft;
 use std::{fs, net::UdpSocket};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_nodes_folder_is_that_of_a_host_with_the_first_group() {
+async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     let mut hosts = Hosts::start("upgrade").await;
     for id in 1..=3 {
         hosts.stop(id).await;
     }
-    // As nodes were started before there were hosts, in folders that hosts have opened, and back.
+    // Start single-group nodes in directories that hosts have opened, and later switch back.
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let settings = settings(&hosts, id);
@@ -32,7 +32,7 @@ async fn a_nodes_folder_is_that_of_a_host_with_the_first_group() {
     let client = Client::connect(hosts.addresses.clone(), &identity, limits, None).unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     assert_eq!(add(&mut session, 1).await, 1);
-    // One after the other, so that nodes and hosts serve the same group.
+    // Switch one at a time, so that nodes and hosts serve the same group.
     for (id, node) in (1..=3).zip(nodes) {
         node.shutdown().await.unwrap();
         hosts.start_host(id).await;
@@ -45,12 +45,12 @@ async fn a_nodes_folder_is_that_of_a_host_with_the_first_group() {
     hosts.start_groups([1]).await;
     let other = client.group(GroupId(1)).session(PATIENCE / 20).await;
     let why = other.unwrap_err().to_string();
-    assert!(why.contains("one group alone"), "{why}");
+    assert!(why.contains("only one group"), "{why}");
     until("it has records of that group", || {
         hosts.replicas[&(1, 1)].status().durable > Lsn::ZERO
     })
     .await;
-    // A node with one group would leave the others without a replica, and say nothing.
+    // A single-group node would silently leave the other groups without a replica.
     hosts.stop(1).await;
     let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
     let why = started.await.unwrap_err().to_string();
@@ -64,7 +64,7 @@ async fn a_nodes_folder_is_that_of_a_host_with_the_first_group() {
         assert!(why.contains("1 more groups"), "{why}");
     };
     refused();
-    // A copy without subfolders.
+    // A copy without subdirectories.
     fs::remove_dir_all(hosts.data(1).join("groups")).unwrap();
     refused();
     let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
@@ -72,7 +72,8 @@ async fn a_nodes_folder_is_that_of_a_host_with_the_first_group() {
     assert!(why.contains("groups/1/founding is missing"), "{why}");
 }
 
-/// The program may keep them for longer, as that in the documentation of hosts does.
+/// The program may hold its replicas for longer, as the example in the documentation of `Host`
+/// does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_ended_leaves_its_address_though_its_replicas_are_kept() {
     let mut hosts = Hosts::start("address").await;
@@ -84,7 +85,7 @@ async fn a_host_that_has_ended_leaves_its_address_though_its_replicas_are_kept()
     drop(UdpSocket::bind(address).expect("its address is free"));
 }
 
-/// Those of a node that was started before there were hosts.
+/// The settings of a single-group node.
 fn settings(hosts: &Hosts, id: u16) -> Settings<Raft> {
     let identity = hosts.ca.issue(Role::Node(NodeId(id))).unwrap();
     let addresses = hosts.addresses.clone();

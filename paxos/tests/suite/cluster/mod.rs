@@ -10,7 +10,7 @@ use consensus_core::{
 use paxos::{Acceptance, Config, Message, Options, Paxos, PaxosInvariants, Record, Timer};
 use std::collections::BTreeMap;
 
-/// One message under way.
+/// One message in flight.
 #[derive(Clone, Debug)]
 pub struct Letter {
     pub from: u16,

@@ -1,5 +1,4 @@
-//! Nodes without a runtime: what a batch of inputs leads to. Disks write at once; the test fires timers
-//! and delivers messages.
+//! Nodes without a runtime. Disks are synchronous; the test fires timers and delivers messages.
 
 use consensus_core::{
     Boot, Index, Input, Lsn, NodeId, Outlet, Protocol, RecoverError, Stepper, Time,
@@ -8,7 +7,7 @@ use consensus_core::{
 };
 use raft::{Config, Message, Raft, Record, Timer};
 
-/// What leaves a node.
+/// A node's output.
 #[derive(Default)]
 pub(crate) struct Out {
     pub(crate) sent: Vec<(NodeId, Message)>,
@@ -32,7 +31,7 @@ pub(crate) struct Node {
     pub(crate) raft: Raft,
     stepper: Stepper<Raft>,
     pub(crate) out: Out,
-    /// What was written.
+    /// The records written.
     pub(crate) disk: Vec<(Lsn, Record)>,
     inbox: Vec<Input<Raft>>,
 }
@@ -72,7 +71,7 @@ impl Node {
         Self::start(config, numbered.collect()).expect("a legal disk")
     }
 
-    /// One batch, and the disk's answer.
+    /// Runs one batch, and reports its records as durable.
     pub(crate) fn batch(&mut self, inputs: impl IntoIterator<Item = Input<Raft>>) {
         self.inbox.extend(inputs);
         if self.inbox.is_empty() {
@@ -97,7 +96,7 @@ impl Node {
         })]);
     }
 
-    /// A snapshot of everything that was reported as committed is whole.
+    /// Reports a completed snapshot up to `index`.
     pub(crate) fn snapshot(&mut self, index: Index, epoch: consensus_core::Epoch) -> Manifest {
         let manifest = Manifest {
             id: SnapshotId(u128::from(index.0)),
@@ -113,7 +112,7 @@ impl Node {
         manifest
     }
 
-    /// What it has sent since the last time.
+    /// Takes the messages sent since the last call.
     pub(crate) fn take_sent(&mut self) -> Vec<(NodeId, Message)> {
         std::mem::take(&mut self.out.sent)
     }
@@ -123,7 +122,7 @@ impl Node {
 pub(crate) struct Group(pub(crate) Vec<Node>);
 
 impl Group {
-    /// Node 1 leads so many voters, and all know it.
+    /// A group of `voters` nodes that all know node 1 as their leader.
     pub(crate) fn led(voters: u16) -> Self {
         let start = |node| Node::with(config(node, voters), []);
         let mut group = Self((1..=voters).map(start).collect());
@@ -136,8 +135,8 @@ impl Group {
         &mut self.0[usize::from(node) - 1]
     }
 
-    /// Everything sent arrives, and what that leads to, until nothing is under way. `seen` is called
-    /// with every message and its sender.
+    /// Delivers messages until none is in flight. `seen` is called with every message and its
+    /// sender.
     pub(crate) fn settle(&mut self, seen: impl FnMut(NodeId, &Message)) {
         self.deliver(None, seen);
     }

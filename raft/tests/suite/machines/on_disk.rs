@@ -4,7 +4,7 @@ use super::*;
 use consensus_core::sim::may_crash;
 use std::{cell::RefCell, rc::Rc};
 
-/// What is on a node's disk: the state, how far it is, and the newest results.
+/// A node's disk: the state, its applied index, and the newest results.
 #[derive(Clone, Default)]
 struct Saved {
     store: Store,
@@ -14,7 +14,7 @@ struct Saved {
 
 type Disks = Rc<RefCell<BTreeMap<NodeId, Saved>>>;
 
-/// A store whose transactions are durable three commands at a time: a crash before that takes them back.
+/// A store that commits three commands per transaction. A crash rolls back the open transaction.
 struct OnDisk {
     node: NodeId,
     disks: Disks,
@@ -36,9 +36,9 @@ enum Flush {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DiskBug {
-    /// The state is stored, and how far it is one transaction later.
+    /// The applied index is stored one transaction after the state.
     IndexApart,
-    /// The state is stored, and at once how far it is, in two transactions.
+    /// The applied index is stored right after the state, but in a separate transaction.
     IndexAfterwards,
     /// The result of an entry is that of the entry before.
     OlderResult,
@@ -79,7 +79,7 @@ impl OnDisk {
                 saved.applied = before;
             }
         });
-        // The seeds of the other bugs are few: they stay as they are.
+        // The other bugs have few seeds, whose runs must not change.
         if matches!(self.bug, None | Some(DiskBug::IndexAfterwards)) {
             may_crash();
         }
@@ -235,7 +235,8 @@ fn answers_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
     assert!(violation.detail.contains("the query `"), "{violation}");
 }
 
-/// The transaction has to hold the state and how far it is: with one of them a restart applies commands again.
+/// The transaction must include both the state and its applied index, or a restart applies commands
+/// again.
 #[test]
 fn a_state_stored_apart_from_its_index_is_found_within_five_seeds() {
     let test = OnDisk::test(Some(DiskBug::IndexApart));
@@ -255,7 +256,7 @@ fn an_index_stored_just_after_the_state_is_found_within_twenty_seeds() {
     assert!(violation.property.contains("state"), "{violation}");
 }
 
-/// A client that repeats its call after a crash would be given the answer to another one.
+/// A client that retries its call after a crash would get another call's result.
 #[test]
 fn a_wrong_result_after_a_restart_is_found_within_five_seeds() {
     let test = OnDisk::test(Some(DiskBug::OlderResult));

@@ -1,4 +1,4 @@
-//! Certificates that end while nodes and clients run.
+//! Certificates that expire while nodes and clients run.
 
 use super::group::{Group, Slots, until};
 use consensus_core::NodeId;
@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// They use what is renewed in their folder, without a restart.
+/// They pick up renewed certificates from their directory without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_and_clients_outlive_their_certificates() {
     let group = Group::new("certificates");
@@ -21,7 +21,7 @@ async fn nodes_and_clients_outlive_their_certificates() {
         authority.renew(&file("pem"), &file("key"), valid).unwrap();
     }
     let ended = SystemTime::now() + valid + Duration::from_secs(1);
-    // Where it is not, an operator renews certificates elsewhere, and copies them here.
+    // Without the CA key, an operator renews certificates elsewhere and copies them here.
     let (key, away) = (dir.join("ca.key"), dir.join("away"));
     fs::rename(&key, &away).unwrap();
     let mut nodes = Vec::new();

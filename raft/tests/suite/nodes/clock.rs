@@ -17,8 +17,9 @@ fn leader(nodes: &[Running<Raft>]) -> Option<usize> {
     agreed.then(|| ids.take_while(|node| *node != id).count())
 }
 
-/// RF-19: a call that came while its node stood still is judged by the time at which it is taken, not by
-/// the last time that the node looked: its lease may be over. The tests' clock moves by hand.
+/// RF-19: a call that arrived while its node was paused is checked against the time at which it is
+/// dequeued, not against the node's last clock reading, because the lease may have expired. The
+/// test advances the clock manually.
 #[tokio::test(start_paused = true)]
 async fn rf19_a_lease_is_judged_after_the_call_is_taken() {
     let options = Options {
@@ -42,7 +43,7 @@ async fn rf19_a_lease_is_judged_after_the_call_is_taken() {
             key: Bytes::from_static(b"x"),
         })
     };
-    // No node is left to confirm the leader: any answer comes from the lease.
+    // No node is left to confirm the leader, so any response comes from the lease.
     drop(nodes);
     let leased = call(1, get()).await;
     assert!(matches!(leased, Answer::Done(_)), "{leased:?}");

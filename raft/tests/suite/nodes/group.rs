@@ -1,4 +1,4 @@
-//! Three nodes in one process, each with a folder and a port of its own.
+//! Three nodes in one process, each with its own directory and port.
 
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, service::replicated_log::Limits, storage::wal};
@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-/// Longer than anything here takes: a test that reaches it has failed.
+/// A generous timeout that only a failing test reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Slots that are written over, and what was written last, shared with the test.
+/// Overwritable slots, whose current values are shared with the test.
 #[derive(Clone, Default)]
 pub(crate) struct Slots(pub(crate) Arc<Mutex<BTreeMap<u8, Bytes>>>);
 
@@ -44,7 +44,7 @@ impl StateMachine for Slots {
     }
 }
 
-/// A cluster's directory under the system's folder for temporary files, gone when the test ends.
+/// A cluster in a temporary directory that is deleted on drop.
 pub(crate) struct Group {
     pub(crate) site: ClusterDir,
     dir: PathBuf,
@@ -120,19 +120,19 @@ impl Group {
         self.site.client().unwrap().session(TIMEOUT).await.unwrap()
     }
 
-    /// Bytes of a node's files whose name ends so.
+    /// The paths of a node's files whose names end in `ending`.
     pub(crate) fn files(&self, id: u16, ending: &str) -> Vec<PathBuf> {
         let data = self.site.data(NodeId(id));
         let mut files = Vec::new();
-        for folder in [data.clone(), data.join("snapshots")] {
-            files.extend(ending_with(&folder, ending));
+        for directory in [data.clone(), data.join("snapshots")] {
+            files.extend(ending_with(&directory, ending));
         }
         files
     }
 }
 
-fn ending_with(folder: &Path, ending: &str) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).unwrap().flatten();
+fn ending_with(directory: &Path, ending: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).unwrap().flatten();
     entries
         .map(|entry| entry.path())
         .filter(|path| path.to_string_lossy().ends_with(ending))

@@ -1,4 +1,4 @@
-//! A node that did not found the cluster joins it, and goes on after a restart.
+//! A new node joins the cluster, and resumes after a restart.
 
 use super::group::{Group, Slots, TIMEOUT, until};
 use consensus_core::{

@@ -46,7 +46,7 @@ async fn rf54_every_node_shows_what_was_written_before() {
                     assert!(newest, "node {} shows {found:?}", node.id());
                     elsewhere += u32::from(node.id() != led);
                 }
-                // An election on a busy machine: asked again with the next value.
+                // An election on a busy machine: retry with the next value.
                 Answer::Refused(_) | Answer::Unknown => {}
             }
         }

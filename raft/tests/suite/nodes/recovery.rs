@@ -1,4 +1,4 @@
-//! Backups of a group that serves, and new groups founded on them or on a survivor's disk.
+//! Backups of a running group, and new groups bootstrapped from them or from a survivor's disk.
 
 use bytes::Bytes;
 use consensus_core::{ClientId, Index, NodeId, Sequence, StateMachine, service::Answer};
@@ -19,7 +19,7 @@ use std::{
 const PATIENCE: Duration = Duration::from_secs(60);
 const CUSTOMER: ClientId = ClientId(77);
 
-/// Counts its commands: one that is carried out twice is seen.
+/// Counts its commands, which reveals duplicates.
 #[derive(Default)]
 struct Count(u64);
 
@@ -50,19 +50,19 @@ impl StateMachine for Count {
     }
 }
 
-struct Folder(PathBuf);
+struct TestDir(PathBuf);
 
-impl Folder {
+impl TestDir {
     fn new(name: &str) -> Self {
         let name = format!("recovery-{name}-{}", std::process::id());
-        let folder = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&folder.0);
-        fs::create_dir_all(&folder.0).unwrap();
-        folder
+        let directory = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
+        let _ = fs::remove_dir_all(&directory.0);
+        fs::create_dir_all(&directory.0).unwrap();
+        directory
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -89,7 +89,8 @@ async fn call(client: &Client, sequence: u64, body: &'static [u8]) -> u64 {
     }
 }
 
-/// The last call comes again, for its answer may have been lost, then the next: neither counts twice.
+/// Retries the last call, whose response may have been lost, and then makes the next. Neither is
+/// executed twice.
 async fn goes_on(cluster: &ClusterDir, size: usize, done: u64) {
     let nodes = start(cluster, size).await;
     let client = cluster.client().unwrap();
@@ -103,9 +104,9 @@ async fn goes_on(cluster: &ClusterDir, size: usize, done: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twice() {
-    let folder = Folder::new("raft");
+    let directory = TestDir::new("raft");
     let places_before = free_addresses(3);
-    let old = ClusterDir::open_or_create(&folder.0.join("old"), &places_before).unwrap();
+    let old = ClusterDir::open_or_create(&directory.0.join("old"), &places_before).unwrap();
     let nodes = start(&old, 3).await;
     let client = old.client().unwrap();
     call(&client, 0, b"").await;
@@ -116,7 +117,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
     let identity = old.identity(Role::Operator).unwrap();
     let members = (1..).map(NodeId).zip(places_before).collect();
     let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
-    let file = folder.0.join("afar.backup");
+    let file = directory.0.join("afar.backup");
     let taken = operator.backup(&file, &BackupOptions::default()).await;
     assert_eq!(Backup::verify(&file).unwrap(), taken.unwrap());
     assert!(
@@ -128,7 +129,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
 
     // Entries after the snapshot that this leaves behind.
     let local = nodes[0]
-        .backup(&folder.0.join("local.backup"))
+        .backup(&directory.0.join("local.backup"))
         .await
         .unwrap();
     assert!(local.manifest().index >= Index(1));
@@ -143,7 +144,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
 
     let backup = Backup::verify(&file).unwrap();
     for size in [1, 3, 5] {
-        let dir = folder.0.join(format!("restored-{size}"));
+        let dir = directory.0.join(format!("restored-{size}"));
         let cluster = recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).unwrap();
         goes_on(&cluster, size, 20).await;
         assert!(recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).is_err());
@@ -152,7 +153,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
     let read = |node| Survivor::read::<Raft>(&old.data(NodeId(node))).unwrap();
     let survivors = [read(1), read(2), read(3)];
     let best = Survivor::best(&survivors).unwrap();
-    let dir = folder.0.join("recovered");
+    let dir = directory.0.join("recovered");
     let cluster = recovery::recover::<Raft>(best, &dir, &free_addresses(3)).unwrap();
     goes_on(&cluster, 3, 30).await;
 }

@@ -30,7 +30,7 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     let two = group.start(2, &slots[1]).await.unwrap();
     let mut session = group.session().await;
     write(&mut session, 100).await;
-    // What comes while a snapshot is written stays in the log until the next one, which writes bring about.
+    // Entries that arrive during a snapshot stay in the log until the next one, so keep writing.
     let short = async {
         while [1, 2].iter().any(|id| group.files(*id, ".wal").len() > 4) {
             write(&mut session, 8).await;
@@ -55,7 +55,7 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     })
     .await;
 
-    // One of the others goes: without node 3 nothing would be written any more.
+    // Stop another node, so that every write needs node 3.
     one.shutdown().await.unwrap();
     write(&mut session, 24).await;
     until("node 3 applies what follows", || same(&slots[1], &slots[2])).await;
@@ -143,7 +143,7 @@ async fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
     link.command("heal").unwrap();
     until("it has everything", || {
         let now = three.snapshots();
-        // Never begun anew: that would be seen as less.
+        // The transfer never restarts from zero, which would shrink the received part.
         assert!(now.received > 0 || arrived() >= before, "{now:?}");
         now.received > 0
     })
@@ -155,7 +155,7 @@ async fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
     assert_eq!(one.progress().leadership.epoch, term, "nobody was elected");
 }
 
-/// A backup keeps the file of its snapshot for no longer than it reads it.
+/// A backup pins its snapshot's file only while it reads it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_was_backed_up_makes_way_for_newer_ones() {
     let group = Group::new("read");

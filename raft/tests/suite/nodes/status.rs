@@ -123,7 +123,7 @@ async fn leadership_is_told_with_epochs_that_only_grow() {
     assert!(ended.is_ok(), "listeners hear of the end");
 }
 
-/// What a library must never do: make its status wait behind an fsync.
+/// The status must never wait for an fsync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_hangs_says_so() {
     let group = Group::new("hanging");
@@ -183,9 +183,9 @@ async fn a_node_whose_disk_hangs_says_so() {
     assert!(view.commit <= view.last && view.base <= view.commit);
 }
 
-/// A leader whose disk hangs leaves leadership to others, which go on, and follows them when its disk
-/// answers again. That a mere spike changes nothing is shown by `slow_disk_keeps_leadership`, whose
-/// clock is not the wall's.
+/// A leader whose disk hangs steps down, the others continue, and it follows them once its disk
+/// recovers. `slow_disk_keeps_leadership` shows, in virtual time, that a mere latency spike changes
+/// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_gives_way() {
     let group = Group::new("leader-hangs");
@@ -227,7 +227,7 @@ async fn a_leader_whose_disk_hangs_gives_way() {
     drop(disks);
 }
 
-/// Back-pressure is an answer that can be waited on.
+/// Backpressure is a rejection after which the caller can wait for room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_queue_is_refused_and_has_room_again() {
     let group = Group::new("busy");
@@ -250,7 +250,7 @@ async fn a_full_queue_is_refused_and_has_room_again() {
     let client = ClientId(7);
     let opened = handle.call(client, Sequence(0), bytes::Bytes::new()).await;
     assert!(matches!(opened, Answer::Done(_)), "{opened:?}");
-    // At once, from one task: the service cannot empty the queue as fast.
+    // Submit from one task without yielding, faster than the service drains the queue.
     let calls: Vec<_> = (1..=2000u64)
         .map(|number| handle.call(client, Sequence(number), bytes::Bytes::from_static(b"x")))
         .collect();

@@ -18,7 +18,7 @@ pub(crate) fn timeout(node: char) -> String {
     format!("tick Quiet at {node}\ntick Election at {node}\n")
 }
 
-/// What was sent, by kind, and how many forced writes there were, while this line was played.
+/// The kinds of the messages sent, and the number of forced writes, while `line` was played.
 pub(crate) fn bill(transcript: &Transcript, line: &str) -> (Vec<&'static str>, usize) {
     let (mut within, mut sent, mut forced) = (false, Vec::new(), 0);
     for happening in &transcript.happenings {

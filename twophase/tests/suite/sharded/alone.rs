@@ -50,7 +50,7 @@ fn a_long_state_never_holds_the_disk_for_long() {
             room = machine.gate.durable();
         }
         if step >= 200 && step % 50 == 0 {
-            // The disk asks for room: that snapshot is written anew, and then one of everything.
+            // The disk asks to reclaim space: that snapshot is rewritten, followed by a full one.
             machine.input(Input::Reclaim(room));
         }
     }

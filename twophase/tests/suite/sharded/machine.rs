@@ -99,7 +99,7 @@ impl Machine {
         self.unsynced_max = self.unsynced_max.max(self.unsynced);
         for (timer, range) in self.effects.take_timers() {
             match range {
-                // Apart from each other, so that machines do not stand for election at once.
+                // Staggered, so that machines do not campaign simultaneously.
                 Some(range) => {
                     let later = (*range.end() - *range.start()) / 4 * u32::from(self.node.0 - 1);
                     self.timers.insert(timer, self.now + *range.start() + later)

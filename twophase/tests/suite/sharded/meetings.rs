@@ -260,8 +260,9 @@ fn a_link_that_is_cut_in_one_direction_is_gone_around_as_well() {
     transact_around_a_cut(&[(0, 1)]);
 }
 
-/// Two transactions, each of which reads what the other writes, on the first two shards. The third one coordinates
-/// both. Their questions reach the two shards in opposite order. Returns how many were carried out.
+/// Two transactions on the first two shards, each of which reads what the other writes. The third
+/// shard coordinates both, and their requests reach the two shards in opposite order. Returns how
+/// many committed.
 fn write_skew(options: &ShardOptions) -> usize {
     let (mut cluster, [first, second, third]) = led_apart(options);
     let [one, other, _] = keys();

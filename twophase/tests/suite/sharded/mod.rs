@@ -35,7 +35,8 @@ fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
 
 /// Or those that the variable `SHARDED_SEEDS` names: `3000`, or `518..519`.
 const SEEDS: Range<u64> = 0..100;
-/// Seeds beyond these in which a machine waited for ever: it asked only the machine that had hosted the shard before.
+/// Regression seeds in which a machine waited forever, because it queried only the shard's previous
+/// host.
 const FOUND: [u64; 4] = [1093, 1233, 2586, 2916];
 
 fn seeds() -> Range<u64> {
@@ -47,8 +48,8 @@ fn seeds() -> Range<u64> {
     number(first)..number(end)
 }
 
-/// Strict serializability under all faults of the simulator, reads over all shards included; then progress of
-/// a healed majority, although all other machines stay away for ever.
+/// Strict serializability under all faults of the simulator, reads over all shards included; then
+/// progress of a healed majority, although all other machines stay away forever.
 #[test]
 fn every_seed_is_strictly_serializable() {
     let mut sum = sim::Outcome::default();
@@ -87,9 +88,9 @@ fn machines_may_be_readmitted_under_faults() {
     sim::hold_readmitted::<Shards>(250..251, &|_, _| {}, rests, workload);
 }
 
-/// A transfer over three shards, during which one machine dies for ever: after `steps` steps, with everything
-/// unsynced lost or kept. Returns how long shards were without a host, and how long transactions stayed in
-/// doubt after that. None: the transfer was over before.
+/// A transfer over three shards, during which one machine fails permanently after `steps` steps,
+/// with its unsynced records lost or kept. Returns how long shards had no host, and how long
+/// transactions stayed in doubt after that. `None` if the transfer finished first.
 fn dies_after(
     steps: usize,
     victim: usize,
@@ -161,8 +162,9 @@ fn dies_after(
     Some((elected.since(died), free.since(elected)))
 }
 
-/// No machine that dies, at any step, blocks a transaction, breaks it, or has it carried out twice. No lock
-/// outlives an election by more than the messages that it takes to ask for the outcome.
+/// A machine that fails at any step never blocks a transaction, breaks it, or causes it to be
+/// applied twice. No lock outlives an election by more than the messages needed to query the
+/// outcome.
 #[test]
 fn any_machine_may_die_at_any_step() {
     let (mut deaths, mut longest) = (0, (Duration::ZERO, Duration::ZERO));

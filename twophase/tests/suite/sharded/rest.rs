@@ -130,7 +130,7 @@ fn no_shard_is_handed_to_a_machine_that_is_down() {
     }
 }
 
-/// Followers at rest have the same entries, and each group would choose the same machine.
+/// Quiescent followers have the same entries, so every group would choose the same machine.
 #[test]
 fn machines_that_stop_in_turn_leave_no_machine_with_all_shards() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));

@@ -108,7 +108,7 @@ impl Network {
         }
     }
 
-    /// Has the shard write a state of so many bytes, wherever it is hosted.
+    /// Has the shard write a state of `bytes` bytes, wherever it is hosted.
     fn write(&mut self, bytes: usize) {
         let hosted = self.machines.values_mut().find_map(|machine| {
             let runs = machine.told.events.iter().filter_map(|event| match event {

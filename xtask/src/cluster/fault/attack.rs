@@ -1,4 +1,4 @@
-//! Malicious peers: wrong certificates, bytes that are no message, and messages that never end.
+//! Simulated malicious peers: bad certificates, malformed messages, and messages that never finish.
 
 use crate::cluster::nodes::Nodes;
 use anyhow::{Context as _, anyhow, bail};
@@ -20,15 +20,15 @@ use std::{
 };
 use tokio::{net::UdpSocket, task::JoinSet, time::sleep};
 
-/// Between two attempts of one attacker.
+/// Pause between one attacker's attempts.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Between two bytes of an attacker that sends slowly.
-const DRIP: Duration = Duration::from_millis(500);
-/// Number of such connections at the same time.
-const DRIPPING: usize = 32;
+/// Pause between the bytes of a slow attacker.
+const BYTE_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of concurrent slow connections.
+const SLOW_CONNECTIONS: usize = 32;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The counters in which the node counts such attackers.
+/// The transport counters in which the node records this attack.
 fn counters(fault: &Fault) -> &'static [Counter] {
     match fault {
         Fault::Badcert(_, BadCertificate::WrongId) => &[Counter::IdentityMismatch],
@@ -48,7 +48,7 @@ fn counters(fault: &Fault) -> &'static [Counter] {
     }
 }
 
-/// Malicious peers of one node, until it is dropped.
+/// An attack on one node. Dropping it stops the attack.
 pub(super) struct Attack {
     node: NodeId,
     fault: Fault,
@@ -67,10 +67,10 @@ struct Attacker {
 }
 
 impl Attack {
-    /// Starts them.
+    /// Starts the attackers.
     ///
     /// # Errors
-    /// When the node does not answer an operator, or no certificate can be made.
+    /// If the node does not respond to an operator, or a certificate cannot be issued.
     pub(super) async fn begin(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<Self> {
         let authority = nodes.authority()?;
         let identity = identity(fault, node, &authority)?;
@@ -85,15 +85,15 @@ impl Attack {
         let mut attackers = JoinSet::new();
         match fault {
             Fault::Badcert(_, why) => {
-                attackers.spawn(attacker.clone().knocks(*why));
+                attackers.spawn(attacker.clone().send_bad_identity(*why));
             }
             Fault::Garbage(_) => {
-                attackers.spawn(attacker.clone().babbles());
+                attackers.spawn(attacker.clone().send_garbage());
                 attackers.spawn(noise(attacker.address));
             }
             _ => {
-                for number in 0..DRIPPING {
-                    attackers.spawn(attacker.clone().drips(number % 2 == 0));
+                for number in 0..SLOW_CONNECTIONS {
+                    attackers.spawn(attacker.clone().send_slowly(number % 2 == 0));
                 }
             }
         }
@@ -109,7 +109,7 @@ impl Attack {
     /// Stops the attackers, and reports what the node did.
     ///
     /// # Errors
-    /// When the node has not refused any of them.
+    /// If the node has rejected none of them.
     pub(super) async fn end(self, nodes: &Nodes) -> anyhow::Result<String> {
         let tries = self.tries.load(Relaxed);
         if !nodes.alive().contains(&self.node) {
@@ -123,7 +123,7 @@ impl Attack {
             self.node,
             names.join(" or ")
         );
-        // Slow connections are refused only after a time limit.
+        // Slow connections are rejected only after a timeout.
         if refused == 0 && !matches!(self.fault, Fault::Slowloris(_)) {
             bail!("{said}: it has let malicious peers in");
         }
@@ -131,7 +131,7 @@ impl Attack {
     }
 }
 
-/// How many attackers the node has refused so far.
+/// The number of attackers that the node has rejected so far.
 async fn refused(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
     let look = nodes.inspect(node).await;
     let look = look.ok_or_else(|| anyhow!("node {node} does not answer an operator"))?;
@@ -165,7 +165,7 @@ impl Attacker {
     }
 
     /// Connects with a bad certificate, or with a valid one and a false hello.
-    async fn knocks(self, why: BadCertificate) {
+    async fn send_bad_identity(self, why: BadCertificate) {
         let honest = match self.identity.name().role {
             Role::Node(NodeId(node)) => Hello::of(self.to.0, node, 1),
             _ => Hello::of(self.to.0, 0, 1),
@@ -191,7 +191,7 @@ impl Attacker {
     }
 
     /// Sends invalid bytes: in place of a hello, and after one.
-    async fn babbles(self) {
+    async fn send_garbage(self) {
         let hello = Hello::of(self.to.0, 0, 0).frame();
         let after = |bytes: &[u8]| [&hello[..], bytes].concat();
         let words = [
@@ -211,7 +211,7 @@ impl Attacker {
     }
 
     /// Sends one byte at long intervals: of a hello, or of a frame after one.
-    async fn drips(self, says_hello: bool) {
+    async fn send_slowly(self, says_hello: bool) {
         let hello = Hello::of(self.to.0, 0, 0).frame();
         let first = if says_hello { &hello[..] } else { &hello[..1] };
         loop {
@@ -221,7 +221,7 @@ impl Attacker {
                 let length = 200_u32.to_le_bytes();
                 let rest = if says_hello { &length } else { &hello[1..] };
                 for byte in rest.iter().cycle() {
-                    sleep(DRIP).await;
+                    sleep(BYTE_INTERVAL).await;
                     if send.write_all(&[*byte]).await.is_err() {
                         break;
                     }

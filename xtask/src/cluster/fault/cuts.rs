@@ -1,7 +1,8 @@
 //! Partitions: which links the current faults cut, and the commands for the nodes.
 //!
-//! Several faults may cut the same link, and when one ends it must not heal a link that another still cuts.
-//! So the state of each link is computed again from all current faults, and only the differences are sent.
+//! Several faults may cut the same link, and the end of one must not heal a link that another still
+//! cuts. So the state of all links is recomputed from the active faults, and only the differences
+//! are sent.
 
 use consensus_core::{
     NodeId,
@@ -10,7 +11,7 @@ use consensus_core::{
 
 /// One direction of a link, from the point of view of the node that cuts it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Way {
+pub(crate) enum Direction {
     /// Messages that the node sends are lost.
     Out,
     /// Messages to the node are lost.
@@ -18,25 +19,25 @@ pub(crate) enum Way {
 }
 
 /// The links that one fault cuts: the node that cuts, its peer, and the direction.
-pub(crate) type Cut = SortedSet<(NodeId, NodeId, Way)>;
+pub(crate) type Cut = SortedSet<(NodeId, NodeId, Direction)>;
 
 /// Both directions between two nodes, at both ends.
 pub(crate) fn between(a: NodeId, b: NodeId) -> Cut {
     [(a, b), (b, a)]
         .into_iter()
-        .flat_map(|(at, peer)| [(at, peer, Way::Out), (at, peer, Way::In)])
+        .flat_map(|(at, peer)| [(at, peer, Direction::Out), (at, peer, Direction::In)])
         .collect()
 }
 
 /// The links between a node and all others, in the given directions, cut at that node alone.
-pub(crate) fn around(node: NodeId, nodes: u16, ways: &[Way]) -> Cut {
+pub(crate) fn around(node: NodeId, nodes: u16, ways: &[Direction]) -> Cut {
     let peers = (1..=nodes).map(NodeId).filter(|peer| *peer != node);
     peers
         .flat_map(|peer| ways.iter().map(move |way| (node, peer, *way)))
         .collect()
 }
 
-/// Every pair of nodes for which `keep` does not hold.
+/// The links between all pairs of nodes for which `keep` is false.
 pub(crate) fn all_but(nodes: u16, keep: impl Fn(u16, u16) -> bool) -> Cut {
     let pairs = (1..=nodes).flat_map(|a| (a + 1..=nodes).map(move |b| (a, b)));
     pairs
@@ -68,9 +69,9 @@ impl Cuts {
 
     /// The commands for a node that has just started without any cuts.
     pub(crate) fn at(&self, node: NodeId) -> Vec<(NodeId, String)> {
-        let mut told = difference(&Cut::new(), &self.all());
-        told.retain(|(at, _)| *at == node);
-        told
+        let mut commands = difference(&Cut::new(), &self.all());
+        commands.retain(|(at, _)| *at == node);
+        commands
     }
 
     fn all(&self) -> Cut {
@@ -79,32 +80,33 @@ impl Cuts {
 }
 
 fn difference(before: &Cut, after: &Cut) -> Vec<(NodeId, String)> {
-    let mut told = Vec::new();
+    let mut commands = Vec::new();
     // `heal` affects both directions, so a direction that must stay cut is cut again below.
     let mut healed = SortedSet::new();
     for (at, peer, _) in before.iter().filter(|cut| !after.contains(*cut)) {
         if healed.insert((*at, *peer)) {
-            told.push((*at, format!("heal {peer}")));
+            commands.push((*at, format!("heal {peer}")));
         }
     }
     for cut @ (at, peer, way) in after {
         if !before.contains(cut) || healed.contains(&(*at, *peer)) {
             let way = match way {
-                Way::Out => "out",
-                Way::In => "in",
+                Direction::Out => "out",
+                Direction::In => "in",
             };
-            told.push((*at, format!("cut {peer} {way}")));
+            commands.push((*at, format!("cut {peer} {way}")));
         }
     }
-    told
+    commands
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shown(told: &[(NodeId, String)]) -> Vec<String> {
-        told.iter()
+    fn shown(commands: &[(NodeId, String)]) -> Vec<String> {
+        commands
+            .iter()
             .map(|(node, command)| format!("{node}: {command}"))
             .collect()
     }
@@ -122,9 +124,9 @@ mod tests {
     #[test]
     fn what_ends_heals_nothing_that_another_still_cuts() {
         let mut cuts = Cuts::default();
-        cuts.begin(0, around(NodeId(2), 3, &[Way::In]));
+        cuts.begin(0, around(NodeId(2), 3, &[Direction::In]));
         assert_eq!(
-            shown(&cuts.begin(1, around(NodeId(2), 3, &[Way::Out, Way::In]))),
+            shown(&cuts.begin(1, around(NodeId(2), 3, &[Direction::Out, Direction::In]))),
             ["2: cut 1 out", "2: cut 3 out"]
         );
         assert_eq!(
@@ -143,8 +145,8 @@ mod tests {
     #[test]
     fn a_chain_keeps_neighbours_and_a_star_its_centre() {
         let chain = all_but(4, |a, b| b - a == 1);
-        assert!(!chain.contains(&(NodeId(2), NodeId(3), Way::Out)));
-        assert!(chain.contains(&(NodeId(1), NodeId(3), Way::Out)));
+        assert!(!chain.contains(&(NodeId(2), NodeId(3), Direction::Out)));
+        assert!(chain.contains(&(NodeId(1), NodeId(3), Direction::Out)));
         let star = all_but(4, |a, b| a == 2 || b == 2);
         assert_eq!(
             star.len(),

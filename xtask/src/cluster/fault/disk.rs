@@ -27,7 +27,7 @@ pub(super) fn command(spec: &FaultSpec) -> String {
 }
 
 impl FaultInjector {
-    pub(super) async fn break_disks(
+    pub(super) async fn inject_disk_faults(
         &mut self,
         fault: usize,
         spec: &FaultSpec,
@@ -47,7 +47,7 @@ impl FaultInjector {
         if let Some(target) = spec.fault.target() {
             self.killed_as.killed(target, targets);
         }
-        // Sent to all nodes first: in a power loss all fail at once.
+        // Arm all nodes before waiting: in a power loss they fail together.
         let running = nodes.alive();
         let targets = targets.iter().copied().filter(|n| running.contains(n));
         let targets: Vec<_> = targets.collect();
@@ -58,7 +58,7 @@ impl FaultInjector {
             nodes.disk(*node, &command).await?;
         }
         let is_for_all = spec.fault.target().is_none();
-        let hit = nodes.await_ends(&targets, is_for_all).await?;
+        let hit = nodes.await_crashes(&targets, is_for_all).await?;
         for node in targets {
             let idle = format!("node {node} had nothing to write, and was killed");
             match hit.contains(&node) {
@@ -66,19 +66,19 @@ impl FaultInjector {
                     fault,
                     &format!("node {node} was ended in the middle of a write"),
                 ),
-                // Of many nodes some are idle.
+                // With many nodes, some are idle.
                 false if is_for_all => self.note(fault, &idle),
-                false => self.never_struck(fault, &idle),
+                false => self.record_missed(fault, &idle),
             }
         }
         if is_for_all && hit.is_empty() {
-            self.never_struck(fault, "no node had anything to write");
+            self.record_missed(fault, "no node had anything to write");
         }
         Ok(())
     }
 
-    /// Removes the fault from a disk. A fault that has not taken effect by then never does.
-    async fn mend_disk(
+    /// Clears a disk fault. If it is still pending, reports that it never took effect.
+    async fn clear_disk_fault(
         &mut self,
         fault: usize,
         spec: &FaultSpec,
@@ -89,16 +89,17 @@ impl FaultInjector {
             Fault::Eio(_) => ("well eio", "synced too rarely"),
             Fault::Enospc(_) => ("well enospc", "wrote too rarely"),
             Fault::Slowdisk(..) => ("well slow", "wrote too rarely"),
-            // The process has ended with the fault, and another one runs.
+            // The fault killed the process, and a new one is running.
             _ => return Ok(()),
         };
         if nodes.disk(node, well).await? && !self.full.contains(&(fault, node)) {
-            self.never_struck(fault, &format!("node {node} {rarely}"));
+            self.record_missed(fault, &format!("node {node} {rarely}"));
         }
         Ok(())
     }
 
-    /// Notes which disks have been full. Only the processes know, and these are about to end.
+    /// Records which disks became full. Only the processes know, and those in `ending` are about to
+    /// exit.
     pub(super) async fn ask_about_full_disks(&mut self, ending: &[NodeId], nodes: &mut Nodes) {
         let (alive, stopped) = (nodes.alive(), nodes.stopped());
         for (fault, targets) in self.lasting() {
@@ -115,16 +116,17 @@ impl FaultInjector {
         }
     }
 
-    /// The process whose disk was to be full has ended by another fault.
-    fn full_or_not(&mut self, fault: usize, node: NodeId) {
+    /// Reports a disk-full fault as missed if another fault killed the process before it reported a
+    /// full disk.
+    fn check_was_full(&mut self, fault: usize, node: NodeId) {
         if !self.full.contains(&(fault, node)) {
             let why = format!("node {node} ended before it told of a full disk");
-            self.never_struck(fault, &why);
+            self.record_missed(fault, &why);
         }
     }
 
-    /// A fault of disks ends.
-    pub(super) async fn mend_disks(
+    /// Ends a disk fault.
+    pub(super) async fn clear_disk_faults(
         &mut self,
         fault: usize,
         spec: &FaultSpec,
@@ -135,16 +137,21 @@ impl FaultInjector {
         for node in targets {
             nodes.reap();
             match nodes.alive().contains(node) {
-                true => self.mend_disk(fault, spec, *node, nodes).await?,
-                false if matches!(spec.fault, Fault::Enospc(_)) && nodes.fell(*node).is_none() => {
-                    self.full_or_not(fault, *node);
+                true => self.clear_disk_fault(fault, spec, *node, nodes).await?,
+                false
+                    if matches!(spec.fault, Fault::Enospc(_))
+                        && nodes.crash_log(*node).is_none() =>
+                {
+                    self.check_was_full(fault, *node);
                 }
-                // A full or slow disk must not end a node. One that has ended is reported at the end of the
-                // run.
+                // A full or slow disk must not kill a node. If it did, that is reported at the end
+                // of the run.
                 false if matches!(spec.fault, Fault::Enospc(_) | Fault::Slowdisk(..)) => {}
-                // Another fault has ended it.
-                false if matches!(spec.fault, Fault::Eio(_)) && nodes.fell(*node).is_none() => {
-                    self.never_struck(fault, &format!("node {node} was stopped before"));
+                // Another fault has killed the process.
+                false
+                    if matches!(spec.fault, Fault::Eio(_)) && nodes.crash_log(*node).is_none() =>
+                {
+                    self.record_missed(fault, &format!("node {node} was stopped before"));
                 }
                 false => ended.push(*node),
             }
@@ -152,7 +159,7 @@ impl FaultInjector {
         self.restart(&ended, nodes).await
     }
 
-    /// Stops nodes, damages their logs, and checks that each refuses to open its log again.
+    /// Stops nodes, corrupts their logs, and checks that each refuses to start.
     pub(super) async fn damage(
         &mut self,
         fault: usize,
@@ -178,48 +185,49 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// At the end of a run: checks that every node reacted as documented, and that those that an error or a
-    /// power loss has ended restart with a complete log.
+    /// At the end of a run, checks that every node reacted as documented, and that those killed by
+    /// an I/O error or a power loss restart with an intact log.
     ///
     /// # Errors
-    /// When a node did not.
+    /// If a check fails.
     pub(crate) async fn settle(&mut self, nodes: &mut Nodes) -> anyhow::Result<()> {
         nodes.reap();
-        // A stopped process could not answer.
+        // A paused process could not respond.
         resume(&nodes.stopped(), nodes).await?;
-        // One fault below restarts a node, and the new process knows nothing of another fault.
-        let (running, fallen) = (nodes.alive(), nodes.fallen().clone());
+        // Record the state now: checking one fault may restart a node, whose new process knows
+        // nothing of the other faults.
+        let (running, crashed) = (nodes.alive(), nodes.crashed().clone());
         let specs: Vec<_> = self.schedule.faults.iter().cloned().enumerate().collect();
-        // Those that are restarted below are to work.
+        // End all faults first, so that they are not injected again into restarted nodes.
         let mut struck = self.end_all();
         for (fault, spec) in specs {
-            let raised = self.raise(fault, nodes).await;
+            let raised = self.end_attacks(fault, nodes).await;
             raised.with_context(|| format!("--fault '{spec}'"))?;
             for node in struck.remove(&fault).unwrap_or_default() {
-                let fell = fallen.get(&node);
+                let crash_log = crashed.get(&node);
                 let broken = |what: &str| format!("--fault '{spec}': node {node} {what}");
                 match spec.fault {
                     Fault::Eio(_) | Fault::Enospc(_) if running.contains(&node) => {
-                        self.mend_disk(fault, &spec, node, nodes).await?;
+                        self.clear_disk_fault(fault, &spec, node, nodes).await?;
                     }
-                    Fault::Eio(_) if fell.is_none() => {
-                        self.never_struck(fault, &format!("node {node} was stopped before"));
+                    Fault::Eio(_) if crash_log.is_none() => {
+                        self.record_missed(fault, &format!("node {node} was stopped before"));
                     }
                     Fault::Eio(_) => {
-                        let words = fell.map_or("is gone", String::as_str);
+                        let words = crash_log.map_or("is gone", String::as_str);
                         let back = self.restart(&[node], nodes).await;
-                        back.with_context(|| broken("does not come back from it"))?;
+                        back.with_context(|| broken("did not recover from it"))?;
                         self.note(fault, &format!("{words}; whole after a restart"));
                     }
-                    Fault::Enospc(_) if fell.is_some() && !self.failing.contains(&node) => {
-                        bail!(broken("has stopped, where it should have gone on"));
+                    Fault::Enospc(_) if crash_log.is_some() && !self.failing.contains(&node) => {
+                        bail!(broken("stopped, but should have kept running"));
                     }
-                    Fault::Enospc(_) if fell.is_none() => self.full_or_not(fault, node),
+                    Fault::Enospc(_) if crash_log.is_none() => self.check_was_full(fault, node),
                     Fault::Torn(_) | Fault::Lost(_) | Fault::Powerloss
                         if !nodes.alive().contains(&node) =>
                     {
                         let back = self.restart(&[node], nodes).await;
-                        back.with_context(|| broken("does not come back from it"))?;
+                        back.with_context(|| broken("did not recover from it"))?;
                         self.note(fault, &format!("node {node} is whole after a restart"));
                     }
                     _ => {}
@@ -227,35 +235,36 @@ impl FaultInjector {
             }
         }
         nodes.reap();
-        self.casualty(nodes).map_or(Ok(()), Err)
+        self.unexpected_exit(nodes).map_or(Ok(()), Err)
     }
 }
 
-/// The message with which a node refuses to start on a damaged disk.
+/// Restarts a node with a damaged disk, and returns the error with which it refuses to start.
 ///
 /// # Errors
-/// When it starts, although it may have forgotten its promises, or ends in another way.
+/// If it starts although it may have lost its promises, or exits for another reason.
 pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
     let Err(error) = nodes.restart(node).await else {
-        bail!("node {node} has started on a disk that is damaged");
+        bail!("node {node} has started on a damaged disk");
     };
     let why = refused(&error.to_string(), &nodes.data(node)).map(str::to_owned);
     match why {
         Some(why) => Ok(format!("node {node} refuses to start: {why}")),
         None => Err(error.context(format!(
-            "node {node} was to refuse its disk, which is damaged, and has ended in another way"
+            "node {node} should have rejected its damaged disk, but exited for another reason"
         ))),
     }
 }
 
-/// The error with which a node refuses the log in `data`, out of what is said about its end. None when it has ended for
-/// another reason, such as a panic or a port that is taken.
+/// Extracts a node's error about the log in `data` from the description of its exit. `None` if it
+/// exited for another reason, such as a panic or a port in use.
 fn refused<'a>(said: &'a str, data: &Path) -> Option<&'a str> {
     let (how, words) = said.split_once("; it said: ")?;
     // Warnings may precede the error.
     let (_, why) = words.rsplit_once("error: ")?;
     let data = data.display().to_string();
-    // The log or one of its files, and not the configuration beside it.
+    // The error must name the data directory or a file in it, not the configuration file next to
+    // it.
     let mut places = words.split(&data).skip(1);
     let is_about_data = places.any(|rest| rest.starts_with(['/', ' ', ':', ',']));
     let is_refusal = how.ends_with(&format!("ended with status {REFUSED}"));
@@ -282,7 +291,7 @@ mod tests {
         }
     }
 
-    /// A node that panicked at the damage, or hung, passed for one that had noticed it.
+    /// Regression test: a node that panicked or hung on the damage counted as having detected it.
     #[test]
     fn a_node_refuses_its_disk_with_status_2_and_an_error_about_it() {
         let data = Path::new("/runs/raft-1/data-2");

@@ -1,4 +1,4 @@
-//! Fault injector: carries out a fault schedule on real processes.
+//! The fault injector: executes a fault schedule on real processes.
 
 use super::{
     attack::Attack,
@@ -24,9 +24,9 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Time limit for an operator's command, which takes far less on loopback.
+/// Timeout for an operator command, which takes far less on loopback.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
-/// A slowed process runs for one slice of this length, then stands still for the others.
+/// A slowed process runs for one time slice of this length, and is paused for the following ones.
 pub(super) const SLICE: Duration = Duration::from_millis(5);
 
 /// The faults of one run.
@@ -35,20 +35,20 @@ pub(crate) struct FaultInjector {
     pub(super) algorithm: String,
     pub(super) catalogue: Catalogue,
     pub(super) nodes: u16,
-    /// How long is measured.
+    /// The measurement time.
     measured: Duration,
     pub(super) links: Links,
     pub(super) killed_as: KilledTargets,
     pub(super) cuts: Cuts,
-    /// The targets of each fault that has begun, to be healed when it ends.
+    /// The targets of each active fault, to be healed when it ends.
     struck: SortedMap<usize, Vec<NodeId>>,
     /// Faults that were configured and did not happen.
     pub(super) missed: Vec<String>,
     /// Nodes whose log can no longer be opened.
     pub(super) damaged: SortedSet<NodeId>,
-    /// Nodes that a failing disk may end.
+    /// Nodes that are expected to exit because of a failing disk.
     pub(super) failing: SortedSet<NodeId>,
-    /// Full disks, by fault and node, of processes that have ended on purpose since.
+    /// Disks that became full, by fault and node, recorded before their process was stopped.
     pub(super) full: SortedSet<(usize, NodeId)>,
     /// Slowed processes, by fault and node.
     pub(super) slowing: SortedMap<(usize, NodeId), Slowing>,
@@ -89,19 +89,19 @@ impl FaultInjector {
         self.schedule.moments.clone()
     }
 
-    /// An error about a node that has ended by itself, although no fault was to end it.
-    pub(crate) fn casualty(&self, nodes: &Nodes) -> Option<anyhow::Error> {
-        let mut fallen = nodes.fallen().iter();
-        let (_, how) = fallen.find(|(node, _)| !self.failing.contains(node))?;
+    /// An error for a node that exited although no fault should have killed it.
+    pub(crate) fn unexpected_exit(&self, nodes: &Nodes) -> Option<anyhow::Error> {
+        let mut crashed = nodes.crashed().iter();
+        let (_, how) = crashed.find(|(node, _)| !self.failing.contains(node))?;
         Some(anyhow!("{how}"))
     }
 
-    /// The nodes that a fault would hit now; none when its targets do not run. `favourite` is the node to which clients
-    /// send; it is the target `leader` of a protocol without leader.
+    /// The nodes that a fault would hit now; empty if its targets are not running. `favourite` is
+    /// the node that clients call, and stands for `leader` in a leaderless protocol.
     ///
     /// # Errors
     /// When no node has the role that the fault names.
-    pub(crate) async fn aim(
+    pub(crate) async fn select_targets(
         &self,
         fault: usize,
         nodes: &Nodes,
@@ -112,10 +112,11 @@ impl FaultInjector {
         targets.with_context(|| format!("--fault '{spec}'"))
     }
 
-    /// Begins or ends a fault. `at` is now, since the start of measuring. `targets` are those of a fault that begins.
+    /// Begins or ends a fault. `at` is the time since measurement began. `targets` applies only to
+    /// a fault that begins.
     ///
     /// # Errors
-    /// When the fault cannot be injected, which makes the run useless.
+    /// If the fault cannot be injected, which invalidates the run.
     pub(crate) async fn act(
         &mut self,
         moment: Moment,
@@ -125,28 +126,28 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let spec = self.schedule.faults[moment.fault].clone();
         let done = match moment.edge {
-            Edge::Strike => self.strike(moment.fault, &spec, at, targets, nodes).await,
+            Edge::Inject => self.inject(moment.fault, &spec, at, targets, nodes).await,
             Edge::Heal => self.heal(moment.fault, &spec, nodes).await,
         };
         done.with_context(|| format!("--fault '{spec}'"))
     }
 
-    /// Whether a fault would begin only now that nothing is measured any more. `at` is since the start of measuring.
+    /// Whether `at`, the time since measurement began, is after its end.
     pub(crate) fn is_late(&self, at: Duration) -> bool {
         at >= self.measured
     }
 
-    /// Notes that a fault has had no effect.
-    pub(super) fn never_struck(&mut self, fault: usize, why: &str) {
+    /// Records that a fault had no effect.
+    pub(super) fn record_missed(&mut self, fault: usize, why: &str) {
         self.note(fault, &format!("it never struck: {why}"));
         let spec = &self.schedule.faults[fault];
         let missed = format!("--fault '{spec}' never struck: {why}");
         self.missed.push(missed);
     }
 
-    /// Whether service may go on for a while after the beginning of a fault, and stop later: a node hands leadership
-    /// over before it restarts, and a disk fails at its next or at its fiftieth write.
-    pub(crate) fn takes_a_while(&self, fault: usize) -> bool {
+    /// Whether the outage may begin some time after the fault: a node transfers leadership before
+    /// it restarts, and a disk fails only at a later write.
+    pub(crate) fn has_delayed_effect(&self, fault: usize) -> bool {
         let fault = &self.schedule.faults[fault].fault;
         match fault.family() {
             FaultFamily::Membership
@@ -157,8 +158,8 @@ impl FaultInjector {
         }
     }
 
-    /// Reports of the injected faults, in the order in which they were given. `away` returns when service was away,
-    /// `recoveries` the phases of that time.
+    /// Reports of the injected faults, in command-line order. `outages` gives the periods of
+    /// unavailability, and `recoveries` their phases.
     pub(crate) fn reports(&self, outages: &Outages, recoveries: &Recoveries) -> Vec<FaultReport> {
         let told = |(fault, report): (&usize, &FaultReport)| {
             let away = outages.away(*fault);
@@ -175,7 +176,7 @@ impl FaultInjector {
         self.reports.iter().map(told).collect()
     }
 
-    /// Descriptions of the faults that never took effect: the run does not show what was asked for.
+    /// Descriptions of the faults that never took effect. If there are any, the run is invalid.
     pub(crate) fn missed(&self) -> &[String] {
         &self.missed
     }
@@ -192,12 +193,12 @@ impl FaultInjector {
         });
     }
 
-    /// Ends the record of faults that last, and returns their targets.
+    /// Forgets all active faults, and returns their targets.
     pub(super) fn end_all(&mut self) -> SortedMap<usize, Vec<NodeId>> {
         std::mem::take(&mut self.struck)
     }
 
-    /// Faults that have begun and not ended, in the order in which they began, with their targets.
+    /// The active faults with their targets, in the order in which they began.
     pub(super) fn lasting(&self) -> Vec<(usize, Vec<NodeId>)> {
         let lasting = self.struck.iter();
         let mut lasting: Vec<_> = lasting.map(|(f, targets)| (*f, targets.clone())).collect();
@@ -206,8 +207,7 @@ impl FaultInjector {
         lasting
     }
 
-    /// Whether the targets work again after this moment. A node that never stopped has nothing to catch up
-    /// with.
+    /// Whether the targets return to service at this moment, and so need to catch up.
     pub(crate) fn brings_back(&self, moment: Moment) -> bool {
         let fault = &self.schedule.faults[moment.fault].fault;
         match moment.edge {
@@ -219,11 +219,11 @@ impl FaultInjector {
                     | Fault::Deaf(_)
                     | Fault::Mute(_)
             ),
-            Edge::Strike => matches!(fault, Fault::Restart(_)),
+            Edge::Inject => matches!(fault, Fault::Restart(_)),
         }
     }
 
-    async fn strike(
+    async fn inject(
         &mut self,
         fault: usize,
         spec: &FaultSpec,
@@ -249,19 +249,22 @@ impl FaultInjector {
                 true => FaultReport::TOO_LATE,
                 false => FaultReport::NO_TARGET,
             };
-            self.never_struck(fault, why);
+            self.record_missed(fault, why);
             return Ok(());
         }
         let kind = &spec.fault;
         match kind.family() {
-            FaultFamily::Process => self.strike_processes(fault, kind, &targets, nodes).await,
+            FaultFamily::Process => {
+                self.inject_process_fault(fault, kind, &targets, nodes)
+                    .await
+            }
             FaultFamily::Link => self.degrade_links(kind, nodes).await,
             FaultFamily::Partition => {
                 let commands = self.cut(fault, kind, &targets);
                 tell(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.break_disks(fault, spec, &targets, nodes).await
+                self.inject_disk_faults(fault, spec, &targets, nodes).await
             }
             FaultFamily::Damage => self.damage(fault, spec, &targets, nodes).await,
             FaultFamily::Peer => {
@@ -292,16 +295,16 @@ impl FaultInjector {
                 tell(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.mend_disks(fault, spec, &struck, nodes).await
+                self.clear_disk_faults(fault, spec, &struck, nodes).await
             }
-            FaultFamily::Peer => self.raise(fault, nodes).await,
-            // These changes stay: there is nothing to end.
+            FaultFamily::Peer => self.end_attacks(fault, nodes).await,
+            // These changes are permanent.
             FaultFamily::Damage | FaultFamily::Membership | FaultFamily::Clock => Ok(()),
         }
     }
 
-    /// Stops attackers, and checks that the node refused them.
-    pub(super) async fn raise(&mut self, fault: usize, nodes: &Nodes) -> anyhow::Result<()> {
+    /// Stops the attackers, and checks that the node rejected them.
+    pub(super) async fn end_attacks(&mut self, fault: usize, nodes: &Nodes) -> anyhow::Result<()> {
         for attack in self.attacks.remove(&fault).unwrap_or_default() {
             let said = attack.end(nodes).await?;
             self.note(fault, &said);
@@ -309,8 +312,8 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Starts nodes again with their old disks. One that runs is stopped first. One whose log is damaged must
-    /// refuse to start.
+    /// Restarts nodes with their existing disks, stopping them first if necessary. A node with a
+    /// damaged log must refuse to start.
     pub(super) async fn restart(
         &mut self,
         dead: &[NodeId],
@@ -338,11 +341,12 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// They read their logs at the same time. In turn, an outage would be measured as the sum of their starts.
+    /// Starts nodes concurrently. Otherwise the measured outage would be the sum of their start
+    /// times.
     async fn start_together(&mut self, down: &[NodeId], nodes: &mut Nodes) -> anyhow::Result<()> {
         let mut starting = FuturesUnordered::new();
         for node in down {
-            starting.push(nodes.begin_again(*node).await?);
+            starting.push(nodes.begin_restart(*node).await?);
         }
         while let Some(listening) = starting.next().await {
             let node = nodes.admit(listening?).await?;
@@ -351,7 +355,7 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Injects the faults that still last into a node that has just started: its process knows none of them.
+    /// Injects the active faults into a node that has just started.
     pub(super) async fn resume_faults(
         &mut self,
         node: NodeId,
@@ -367,8 +371,8 @@ impl FaultInjector {
             let spec = self.schedule.faults[fault].clone();
             match spec.fault {
                 Fault::Slow(_, times) => self.slow_down(fault, node, times, nodes),
-                // It has struck, and ended the process.
-                Fault::Eio(_) if nodes.fell(node).is_some() => {}
+                // This fault has already taken effect and killed the process.
+                Fault::Eio(_) if nodes.crash_log(node).is_some() => {}
                 _ if spec.fault.family() == FaultFamily::Disk => {
                     nodes.disk(node, &disk::command(&spec)).await?;
                 }
@@ -485,7 +489,7 @@ mod tests {
     use bench::algorithms::Shipped;
     use tokio::process::Command;
 
-    /// A change of many groups goes on after the clients have ended, and the next fault waits for it.
+    /// A change to many groups can outlast the clients, and delays the next fault.
     #[tokio::test]
     async fn a_fault_that_would_strike_after_the_measured_time_is_missed() {
         let flags = ClusterFlags::of("--duration 2 --fault kill:1@1s").expect("these are flags");
@@ -493,8 +497,8 @@ mod tests {
         let catalogue = Catalogue::of::<Shipped>();
         let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
         let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
-        let (strike, late) = (injector.moments()[0], Duration::from_millis(2_001));
-        let struck = injector.act(strike, late, vec![NodeId(1)], &mut nodes);
+        let (inject, late) = (injector.moments()[0], Duration::from_millis(2_001));
+        let struck = injector.act(inject, late, vec![NodeId(1)], &mut nodes);
         struck.await.expect("there is nothing to do");
         assert_eq!(nodes.alive(), [NodeId(1)]);
         let missed = injector.missed();

@@ -1,7 +1,7 @@
-//! Link faults: quality of links, and partitions.
+//! Link faults: degraded links and partitions.
 
 use super::{
-    cuts::{self, Way},
+    cuts::{self, Direction},
     injector::{FaultInjector, SLICE, TIMEOUT},
 };
 use crate::cluster::nodes::Nodes;
@@ -14,7 +14,7 @@ use net_quic::CallError;
 use tokio::time::{Instant, sleep};
 
 impl FaultInjector {
-    /// Applies a fault to the quality of every link.
+    /// Degrades every link.
     pub(super) async fn degrade_links(
         &self,
         fault: &Fault,
@@ -25,7 +25,7 @@ impl FaultInjector {
         tell(nodes, &all.collect::<Vec<_>>()).await
     }
 
-    /// Restores the quality that `--link` gives, or that of another fault which still lasts.
+    /// Restores a link property to the value of `--link`, or of another active fault.
     pub(super) async fn restore_links(
         &self,
         fault: &Fault,
@@ -40,7 +40,7 @@ impl FaultInjector {
         tell(nodes, &commands).await
     }
 
-    /// The commands of the link faults that last, the latest last.
+    /// The commands of the active link faults, oldest first.
     pub(super) fn qualities(&self) -> impl Iterator<Item = String> {
         let lasting = self.lasting().into_iter();
         let lasting = lasting.filter_map(|(fault, _)| quality(&self.faults()[fault].fault).ok());
@@ -54,7 +54,7 @@ impl FaultInjector {
         kind: &Fault,
         targets: &[NodeId],
     ) -> Vec<(NodeId, String)> {
-        let around = |ways: &[Way]| {
+        let around = |ways: &[Direction]| {
             let each = targets.iter();
             each.flat_map(|node| cuts::around(*node, self.nodes, ways))
                 .collect()
@@ -65,9 +65,9 @@ impl FaultInjector {
                 .iter()
                 .flat_map(|other| cuts::between(*first, *other))
                 .collect(),
-            (Fault::Isolate(_), _) => around(&[Way::Out, Way::In]),
-            (Fault::Deaf(_), _) => around(&[Way::In]),
-            (Fault::Mute(_), _) => around(&[Way::Out]),
+            (Fault::Isolate(_), _) => around(&[Direction::Out, Direction::In]),
+            (Fault::Deaf(_), _) => around(&[Direction::In]),
+            (Fault::Mute(_), _) => around(&[Direction::Out]),
             (Fault::Star(_), _) => cuts::all_but(self.nodes, |a, b| {
                 targets.contains(&NodeId(a)) || targets.contains(&NodeId(b))
             }),
@@ -76,7 +76,7 @@ impl FaultInjector {
         self.cuts.begin(fault, cut)
     }
 
-    /// The commands that restore one quality of the links to that of `--link`.
+    /// The commands that restore one link property to the value of `--link`.
     fn as_before(&self, word: &str) -> Vec<(NodeId, String)> {
         let perfect = match word {
             "delay" => "delay 0ms±0ms".to_owned(),
@@ -97,7 +97,7 @@ impl FaultInjector {
     }
 }
 
-/// The command that changes one quality of all links.
+/// The link property that a fault changes, and its new value.
 fn quality(fault: &Fault) -> anyhow::Result<(&'static str, String)> {
     let share = |Rate(millionths): Rate| format!("{}%", f64::from(millionths) / 10_000.0);
     match *fault {
@@ -108,12 +108,12 @@ fn quality(fault: &Fault) -> anyhow::Result<(&'static str, String)> {
             "delay",
             format!("{}us±{}us", mean.as_micros(), jitter.as_micros()),
         )),
-        _ => Err(anyhow!("{} is no quality of links", fault.kind())),
+        _ => Err(anyhow!("{} is not a link fault", fault.kind())),
     }
 }
 
-/// Sends commands for links to the nodes. A node that does not run gets them when it starts, and a stopped one when it
-/// goes on.
+/// Sends link commands to the nodes. A node that is down gets them when it starts, and a paused one
+/// when it resumes.
 pub(super) async fn tell(nodes: &mut Nodes, commands: &[(NodeId, String)]) -> anyhow::Result<()> {
     let alive = nodes.alive();
     for (node, command) in commands.iter().filter(|(node, _)| alive.contains(node)) {
@@ -127,8 +127,9 @@ pub(super) async fn tell(nodes: &mut Nodes, commands: &[(NodeId, String)]) -> an
     Ok(())
 }
 
-/// A killed process closes no connection. The operator's client notices only when the next process does not know the
-/// connection, and that ends the call. Such a command is safe to repeat: it sets a value.
+/// Retries after a disconnect. A killed process does not close its connections, so the client
+/// notices only when the new process resets one, which fails the call. Link commands are
+/// idempotent.
 async fn tell_one(nodes: &Nodes, node: NodeId, command: &str) -> Result<(), CallError> {
     let until = Instant::now() + TIMEOUT;
     loop {

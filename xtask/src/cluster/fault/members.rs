@@ -14,7 +14,7 @@ use consensus_core::{
 };
 use std::time::{Duration, Instant};
 
-/// Time limit for one step. A step that takes longer has failed.
+/// Timeout for one step.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl FaultInjector {
@@ -38,7 +38,7 @@ impl FaultInjector {
                         nodes.halt(*node).await?;
                     }
                     Ok(format!(
-                        "node {node} was let go after {}, and stopped",
+                        "node {node} was removed after {}, and stopped",
                         ms(gone)
                     ))
                 }
@@ -82,7 +82,7 @@ async fn transfer(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<S
     let (groups, mut leads) = (nodes.groups()?, Vec::new());
     for group in &groups {
         let group = nodes.operator().group(*group);
-        // Once: a target that cannot lead is a result.
+        // Do not retry: a failed transfer is a valid result.
         let answer = group.manage(Manage::Transfer(to), TIMEOUT).await;
         match ManageError::decode::<NodeId>(answer) {
             Ok(leader) => leads.push(leader),

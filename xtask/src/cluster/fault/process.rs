@@ -1,4 +1,4 @@
-//! Process faults: killed, restarted, stopped, slowed down.
+//! Process faults: kill, restart, pause and slow down.
 
 use super::{
     injector::{FaultInjector, SLICE},
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tokio::{task::JoinHandle, time::sleep};
 
 impl FaultInjector {
-    pub(super) async fn strike_processes(
+    pub(super) async fn inject_process_fault(
         &mut self,
         fault: usize,
         kind: &Fault,
@@ -34,12 +34,12 @@ impl FaultInjector {
                     self.slow_down(fault, *node, *times, nodes);
                 }
             }
-            other => return Err(anyhow!("{} is done to no process", other.kind())),
+            other => return Err(anyhow!("{} is not a process fault", other.kind())),
         }
         Ok(())
     }
 
-    /// Slows down the process that a node has now.
+    /// Slows down a node's current process.
     pub(super) fn slow_down(&mut self, fault: usize, node: NodeId, times: u32, nodes: &Nodes) {
         let slowing = nodes.pid(node).map(|pid| Slowing::begin(pid, times));
         self.slowing
@@ -56,7 +56,7 @@ impl FaultInjector {
         match kind {
             Fault::Kill(_) => self.restart(targets, nodes).await?,
             Fault::Pause(_) => {
-                // Another fault may have ended one meanwhile.
+                // Another fault may have killed a target meanwhile.
                 let running = nodes.alive();
                 let targets = targets.iter().copied();
                 let targets: Vec<_> = targets.filter(|node| running.contains(node)).collect();
@@ -69,7 +69,7 @@ impl FaultInjector {
     }
 }
 
-/// Lets stopped processes go on, and tells them what has changed meanwhile.
+/// Resumes paused processes, and sends them the link commands that they missed.
 pub(super) async fn resume(targets: &[NodeId], nodes: &mut Nodes) -> anyhow::Result<()> {
     let mut missed = Vec::new();
     for node in targets {

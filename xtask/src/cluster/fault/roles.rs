@@ -24,7 +24,7 @@ impl Roles {
             Target::Leader | Target::Coordinator => self
                 .leader
                 .map(|leader| vec![leader])
-                .ok_or_else(|| "no node says that anybody leads".to_owned()),
+                .ok_or_else(|| "no node reports a leader".to_owned()),
             Target::Follower | Target::Participant => self
                 .alive
                 .iter()
@@ -46,8 +46,8 @@ impl KilledTargets {
         self.0.insert(target, nodes.to_vec());
     }
 
-    /// The nodes that a restart of `target` means: a number is that node, a role is the node that was killed
-    /// in it.
+    /// The nodes that a restart of `target` applies to. A role resolves to the node that was killed
+    /// in that role.
     pub(crate) fn restart(&self, target: Target) -> Vec<NodeId> {
         match target {
             Target::Node(node) => vec![node],

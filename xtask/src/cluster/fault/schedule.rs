@@ -13,17 +13,16 @@ use std::time::Duration;
 /// A fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Edge {
-    /// It ends. Comes before faults that begin at the same moment: a target that is healed at 3 s may be hit
-    /// again at 3 s.
+    /// The fault ends. Sorts first, so that a target healed at 3 s can be hit again at 3 s.
     Heal,
-    /// It begins.
-    Strike,
+    /// The fault begins.
+    Inject,
 }
 
 /// A moment at which a fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Moment {
-    /// Since the start of measuring.
+    /// Time since measurement began.
     pub(crate) at: Duration,
     /// Whether the fault begins or ends.
     pub(crate) edge: Edge,
@@ -33,8 +32,8 @@ pub(crate) struct Moment {
 
 impl Moment {
     /// Whether a fault begins.
-    pub(crate) fn is_strike(&self) -> bool {
-        self.edge == Edge::Strike
+    pub(crate) fn is_injection(&self) -> bool {
+        self.edge == Edge::Inject
     }
 }
 
@@ -51,8 +50,8 @@ impl Schedule {
     /// Reads the faults of a run of `nodes` nodes that measures for `measured`.
     ///
     /// # Errors
-    /// A refusal when one cannot be read, names a node that does not exist, never takes effect, or needs
-    /// something that this machine lacks.
+    /// A refusal if a fault is invalid, names a node that does not exist, would never take effect,
+    /// or is not supported on real processes.
     pub(crate) fn new(texts: &[String], nodes: u16, measured: Duration) -> anyhow::Result<Self> {
         let mut schedule = Self::default();
         let mut known = nodes;
@@ -73,7 +72,7 @@ impl Schedule {
             let at = moment(spec.when);
             schedule.moments.push(Moment {
                 at,
-                edge: Edge::Strike,
+                edge: Edge::Inject,
                 fault,
             });
             if let Some(lasting) = spec.lasting {
@@ -110,7 +109,7 @@ impl Schedule {
         self.first_of(&families).is_some()
     }
 
-    /// The highest number of a node that joins; zero when none does.
+    /// The highest ID of a node that is added; zero if none is.
     pub(crate) fn last_added(&self) -> u16 {
         let added = self.faults.iter().map(|spec| match spec.fault {
             Fault::Add(Target::Node(NodeId(node))) => node,
@@ -142,7 +141,7 @@ impl Schedule {
     /// A member can be readmitted only when its disk was damaged before.
     fn others_follow_damage(&self) -> anyhow::Result<()> {
         let mut damaged: SortedSet<Option<Target>> = SortedSet::new();
-        let strikes = self.moments.iter().filter(|moment| moment.is_strike());
+        let strikes = self.moments.iter().filter(|moment| moment.is_injection());
         for moment in strikes {
             let spec = &self.faults[moment.fault];
             match &spec.fault {
@@ -170,7 +169,7 @@ fn unreadable(text: &str, error: &FaultError) -> anyhow::Error {
     refusal(format!("invalid --fault '{text}': {error}{meant}"))
 }
 
-/// When a fault begins. One that counts system calls is prepared from the start.
+/// When a fault begins. One that counts system calls is armed from the start.
 fn moment(when: When) -> Duration {
     match when {
         When::At(at) => at,
@@ -197,7 +196,7 @@ fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> 
     }
     if moment(spec.when) >= measured {
         return Err(format!(
-            "it would strike after the {} s that are measured",
+            "it would begin after the {} s that are measured",
             measured.as_secs_f64()
         ));
     }
@@ -251,10 +250,10 @@ mod tests {
         assert_eq!(
             moments,
             [
-                (1, Edge::Strike, 1),
-                (3, Edge::Strike, 0),
+                (1, Edge::Inject, 1),
+                (3, Edge::Inject, 0),
                 (5, Edge::Heal, 0),
-                (5, Edge::Strike, 2)
+                (5, Edge::Inject, 2)
             ]
         );
     }

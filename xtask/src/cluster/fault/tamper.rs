@@ -15,7 +15,8 @@ use std::{
 
 /// The unit in which a disk writes.
 const BLOCK: u64 = 512;
-/// First bytes of records that hold a node's term, promise, vote or decision, in any protocol here.
+/// Name prefixes of the records that hold a node's term, promise, vote or decision, in any
+/// protocol.
 const HARD_STATES: [&str; 6] = [
     "HardState",
     "Promised",
@@ -46,9 +47,9 @@ pub(super) fn tamper(
     }
 }
 
-/// The sealed records. In any other record a flipped bit cannot be distinguished from a write that a crash
-/// cut short, and no log promises to notice it.
-fn vouched(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
+/// The sealed records. In other records a flipped bit looks like a torn write, so the log does not
+/// promise to detect it.
+fn sealed_records(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
     let found = places(dir).context("looking for records to damage")?;
     let sealed: Vec<_> = found.into_iter().filter(|place| place.sealed).collect();
     match sealed[..] {
@@ -61,7 +62,7 @@ fn vouched(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
 }
 
 fn rot(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<String> {
-    let records = vouched(dir)?;
+    let records = sealed_records(dir)?;
     let place = match part {
         Part::Head => records.first(),
         Part::Middle => records.get(records.len() / 2),
@@ -87,7 +88,7 @@ fn rot(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<Strin
 /// A misdirected write: the block of one record overwrites that of a later one.
 fn misdirect(dir: &Path) -> anyhow::Result<String> {
     let block = |place: &RecordPlace| place.offset / BLOCK * BLOCK;
-    let records = vouched(dir)?;
+    let records = sealed_records(dir)?;
     let mut pairs = records.windows(2).skip(records.len() / 2);
     let (from, to) = pairs
         .find_map(|pair| match pair {

@@ -1,7 +1,7 @@
 //! The machines of `--hosts`: a file with one machine per line, or a list separated by commas.
 //!
 //! ```text
-//! # where its node listens   how ssh calls it      where its disk is       what is installed
+//! # listen address           ssh destination       data directory          installed program
 //! 10.0.0.1
 //! db2.example.org            ssh=me@db2            folder=/data/xtask      program=/usr/local/bin/xtask
 //! ```
@@ -15,22 +15,22 @@ use std::{
     path::Path,
 };
 
-/// A folder that survives a restart of the machine, and is not in memory.
-const FOLDER: &str = "/var/tmp";
+/// A directory that is on disk and survives a reboot.
+const DEFAULT_DIRECTORY: &str = "/var/tmp";
 
 /// One machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Spec {
     /// The address or host name as it was given.
     name: String,
-    /// Where its nodes listen, and all others reach them.
+    /// The address on which its nodes listen and are reached.
     pub(crate) address: IpAddr,
     /// The destination for ssh; the address when not given.
     pub(crate) ssh: String,
     /// Path of this program there; it is copied when not given.
     pub(crate) program: Option<String>,
-    /// The folder in which nodes keep their data.
-    pub(crate) folder: String,
+    /// The directory in which nodes keep their data.
+    pub(crate) directory: String,
 }
 
 /// Reads the file, or the list when there is no such file.
@@ -111,26 +111,26 @@ fn host<'a>(
         address: listens(name, resolve)?,
         ssh: name.to_owned(),
         program: None,
-        folder: FOLDER.to_owned(),
+        directory: DEFAULT_DIRECTORY.to_owned(),
     };
     let mut keys = Vec::new();
     for word in words {
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
         let value = value.trim_matches('"');
         if keys.contains(&key) {
-            return Err(format!("`{word}`: {key}= stands there twice"));
+            return Err(format!("`{word}`: {key}= is given twice"));
         }
         keys.push(key);
         if !value.chars().all(is_plain) || value.is_empty() {
             return Err(format!(
-                "`{word}`: a value has letters, digits and ._/@:+- alone"
+                "`{word}`: a value may contain only letters, digits and ._/@:+-"
             ));
         }
         match key {
             "ssh" if value.starts_with('-') => return Err(format!("`{word}` is no destination")),
             "ssh" => spec.ssh = value.to_owned(),
             "program" => spec.program = Some(value.to_owned()),
-            "folder" => spec.folder = value.to_owned(),
+            "folder" => spec.directory = value.to_owned(),
             _ => return Err(format!("`{word}` is none of ssh=, program=, folder=")),
         }
     }
@@ -152,7 +152,7 @@ fn listens(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
 }
 
 fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
-    // Common mistakes in place of a machine.
+    // Recognize common mistakes.
     if let Ok(with_port) = text.parse::<SocketAddr>() {
         let ip = with_port.ip();
         return Err(format!("`{text}`: every node chooses its port: write {ip}"));
@@ -180,12 +180,12 @@ fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
              its name for ssh"
         )
     })?;
-    // IPv4 first, as for the address at which a node listens.
+    // Prefer IPv4, as for a node's listen address.
     let first = found.into_iter().min_by_key(IpAddr::is_ipv6);
     first.ok_or_else(|| format!("`{text}` has no address"))
 }
 
-/// Letters that a shell does not interpret.
+/// Characters that a shell does not interpret.
 fn is_plain(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || "._/@:+-".contains(letter)
 }
@@ -213,11 +213,11 @@ mod tests {
         let text = "# mine\n10.0.0.1\n\n10.0.0.2 ssh=me@db2 folder=/data # fast\n";
         let hosts = parse(text, names).expect("it is good");
         assert_eq!(
-            (hosts[0].ssh.as_str(), hosts[0].folder.as_str()),
-            ("10.0.0.1", FOLDER)
+            (hosts[0].ssh.as_str(), hosts[0].directory.as_str()),
+            ("10.0.0.1", DEFAULT_DIRECTORY)
         );
         assert_eq!(
-            (hosts[1].ssh.as_str(), hosts[1].folder.as_str()),
+            (hosts[1].ssh.as_str(), hosts[1].directory.as_str()),
             ("me@db2", "/data")
         );
         assert_eq!(hosts[1].program, None);
@@ -254,7 +254,7 @@ mod tests {
             ("::1 folder=", "letters, digits"),
             (
                 "::1 folder=/a ssh=b folder=/c",
-                "`folder=/c`: folder= stands there twice",
+                "`folder=/c`: folder= is given twice",
             ),
         ] {
             let why = parse(text, names).expect_err(text);

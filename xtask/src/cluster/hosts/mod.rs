@@ -1,9 +1,9 @@
 //! `--hosts FILE`: nodes on other machines, over ssh.
 //!
-//! One shell per machine stays open for as long as the command runs. Through it folders are made, files sent
-//! and processes signalled. When the shell ends, for whatever reason, it kills the nodes that it knows and
-//! removes their folder. Each node runs under a connection of its own, which is its standard input and
-//! output, and ends with that connection.
+//! One shell per machine stays open while the command runs, and is used to create directories, send
+//! files and signal processes. When the shell exits, for any reason, it kills the nodes and removes
+//! their directory. Each node has its own ssh connection for its standard input and output, and
+//! exits when that closes.
 
 mod file;
 mod shell;
@@ -14,7 +14,7 @@ pub(crate) use shell::OpenShells;
 pub(crate) use ssh::{Session, open_log, read_line};
 
 use crate::{
-    cluster::{fault::Schedule, folder::is_memory, program},
+    cluster::{directory::is_memory, fault::Schedule, program},
     exit_status::refusal,
     proc::{self, Usage},
 };
@@ -31,7 +31,7 @@ use std::{fs, net::IpAddr, path::Path, sync::Arc};
 /// The placement in reports when nodes and clients share one machine.
 pub(crate) const SAME_HOST: &str = "same host";
 
-/// Machines on which nodes run, in turns. None: all run on this one.
+/// The machines to which nodes are assigned round-robin. If empty, all nodes run locally.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hosts(Vec<Arc<Host>>);
 
@@ -43,13 +43,14 @@ pub(crate) struct Host {
     shell: Shell,
     /// The operating system and the architecture, as `uname -sm` prints them.
     system: String,
-    /// The folder of this command there. It is removed when the shell ends.
+    /// This command's directory on the machine. It is removed when the shell exits.
     base: String,
     program: String,
 }
 
 impl Hosts {
-    /// Opens a shell on each machine, makes a folder, and copies this program where no path is given.
+    /// Opens a shell on each machine, makes a directory, and copies this program where no path is
+    /// given.
     ///
     /// # Errors
     /// A refusal that names the machine and what it lacks.
@@ -76,27 +77,28 @@ impl Hosts {
         self.0.is_empty()
     }
 
-    /// The machine of a node; none: this one.
+    /// A node's machine; `None` if it runs locally.
     pub(crate) fn of(&self, node: NodeId) -> Option<&Arc<Host>> {
         let place = usize::from(node.0).saturating_sub(1);
         self.0.get(place % self.0.len().max(1))
     }
 
-    /// The first machine on which nodes keep their files in memory, and the folder there.
+    /// The first machine on which nodes keep their files in memory, and the directory there.
     pub(crate) async fn in_memory(&self) -> Option<(&str, &str)> {
         for host in &self.0 {
             if host.is_in_memory().await {
-                return Some((host.spec.ssh.as_str(), host.spec.folder.as_str()));
+                return Some((host.spec.ssh.as_str(), host.spec.directory.as_str()));
             }
         }
         None
     }
 
-    /// Kills the nodes of one cluster on all machines, and removes their folders.
+    /// Kills the nodes of one cluster on all machines, and removes their directories.
     pub(crate) fn forget(&self, name: &str) {
         for host in &self.0 {
-            let folder = host.folder(name);
-            host.shell.tell(&clear(&folder, &format!("{folder}/*.pid")));
+            let directory = host.directory(name);
+            host.shell
+                .tell(&clear(&directory, &format!("{directory}/*.pid")));
         }
     }
 
@@ -135,12 +137,12 @@ impl Host {
         let shell = Shell::open(&ssh, shells).await;
         let shell = shell.context("cannot be reached by ssh")?;
         let system = shell.ask("uname -sm").await?.trim().to_owned();
-        let folder = &spec.folder;
-        let make = format!("umask 077; mkdir -p {folder} && mktemp -d {folder}/xtask-XXXXXX");
+        let directory = &spec.directory;
+        let make = format!("umask 077; mkdir -p {directory} && mktemp -d {directory}/xtask-XXXXXX");
         let made = shell.ask(&make).await;
         let base = made
             .with_context(|| {
-                format!("no folder can be made in {folder}; name another with folder=PATH")
+                format!("cannot create a directory in {directory}; choose another with folder=PATH")
             })?
             .trim()
             .to_owned();
@@ -178,7 +180,7 @@ impl Host {
     }
 
     /// # Errors
-    /// What the machine says when it does not run the program.
+    /// The machine's error output if the program does not run.
     async fn try_out(&self, program: &str) -> anyhow::Result<()> {
         let try_it = format!("{program} node --help > /dev/null");
         self.shell.ask(&try_it).await.map(drop)
@@ -197,13 +199,13 @@ impl Host {
         let to = &self.program;
         let copied = self.ssh.upload_program(&program, to).await;
         copied.context("this program could not be copied there")?;
-        // Its libraries may be older, and the file system may not allow programs.
+        // The machine's libraries may be older, or its file system mounted `noexec`.
         let tried = self.try_out(to).await;
         tried.with_context(|| {
             format!(
                 "a copy of this program does not run in {}; build one for that machine and name it with program=PATH, \
-                 or name another folder with folder=PATH",
-                self.spec.folder
+                 or choose another directory with folder=PATH",
+                self.spec.directory
             )
         })
     }
@@ -220,13 +222,13 @@ impl Host {
         self.spec.address
     }
 
-    /// The folder of one cluster there.
-    pub(crate) fn folder(&self, name: &str) -> String {
+    /// The directory of one cluster there.
+    pub(crate) fn directory(&self, name: &str) -> String {
         format!("{}/{name}", self.base)
     }
 
-    /// Sends text files from `from` into the folder of one cluster. Each is written under another name first:
-    /// nodes share some of them, and a starting node may be reading.
+    /// Sends text files from `from` to a cluster's directory. Each is written under a temporary
+    /// name first, because nodes share some of them and a starting node may be reading.
     ///
     /// # Errors
     /// When one cannot be read here or written there.
@@ -236,13 +238,13 @@ impl Host {
         from: &Path,
         files: &[String],
     ) -> anyhow::Result<()> {
-        let folder = self.folder(name);
-        let mut script = format!("umask 077; mkdir -p {folder}");
+        let directory = self.directory(name);
+        let mut script = format!("umask 077; mkdir -p {directory}");
         for file in files {
             let text = fs::read_to_string(from.join(file))?;
             let end = format!("end-of-{:x}", rand::random::<u64>());
             script.push_str(&format!(
-                " && cat > {folder}/{file}.new <<'{end}'\n{}\n{end}\nmv -f {folder}/{file}.new {folder}/{file}",
+                " && cat > {directory}/{file}.new <<'{end}'\n{}\n{end}\nmv -f {directory}/{file}.new {directory}/{file}",
                 text.trim_end()
             ));
         }
@@ -254,8 +256,8 @@ impl Host {
     /// # Errors
     /// The node's error.
     pub(crate) async fn format(&self, name: &str, node: NodeId) -> anyhow::Result<()> {
-        let (program, folder) = (&self.program, self.folder(name));
-        let made = format!("{program} node --config {folder}/node-{node}.toml --format");
+        let (program, directory) = (&self.program, self.directory(name));
+        let made = format!("{program} node --config {directory}/node-{node}.toml --format");
         self.shell.ask(&made).await.map(drop)
     }
 
@@ -269,9 +271,9 @@ impl Host {
         node: NodeId,
         log: &Path,
     ) -> anyhow::Result<Session> {
-        let (program, folder) = (&self.program, self.folder(name));
+        let (program, directory) = (&self.program, self.directory(name));
         let run = format!(
-            "echo $$ > {folder}/node-{node}.pid; exec {program} node --config {folder}/node-{node}.toml"
+            "echo $$ > {directory}/node-{node}.pid; exec {program} node --config {directory}/node-{node}.toml"
         );
         self.ssh.start(&run, Some(log)).await
     }
@@ -282,8 +284,8 @@ impl Host {
     /// # Errors
     /// If the machine cannot be reached, or the generator's binary results would be corrupted.
     pub(crate) async fn load_generator(&self, name: &str, site: usize) -> anyhow::Result<Session> {
-        let (program, folder) = (&self.program, self.folder(name));
-        let run = format!("echo $$ > {folder}/load-{site}.pid; exec {program} load {folder}");
+        let (program, directory) = (&self.program, self.directory(name));
+        let run = format!("echo $$ > {directory}/load-{site}.pid; exec {program} load {directory}");
         let session = self.ssh.start(&run, None).await?;
         session.require_binary("connect without a terminal, or run the clients on this machine")?;
         Ok(session)
@@ -321,14 +323,14 @@ impl Host {
     }
 }
 
-/// A script without quotes that kills the nodes whose process ids are in files, and removes their folder. Most nodes end
-/// with their connection, but a stopped one does not notice. The id of a node that has ended may belong to another
-/// process by now: the command line of a node names the folder.
-fn clear(folder: &str, files: &str) -> String {
+/// A script without quotes that kills the nodes whose process IDs are in `files`, and removes their
+/// directory. Most nodes exit when their connection closes, but a paused one does not notice. A
+/// process ID may have been reused, so the script checks that the command line names the directory.
+fn clear(directory: &str, files: &str) -> String {
     format!(
         "for f in {files}; do p=$(cat $f) && \
-         {{ cat /proc/$p/cmdline || ps -ww -o args= -p $p; }} | grep -qF {folder} && kill -9 $p; \
-         done 2>/dev/null; rm -rf {folder}"
+         {{ cat /proc/$p/cmdline || ps -ww -o args= -p $p; }} | grep -qF {directory} && kill -9 $p; \
+         done 2>/dev/null; rm -rf {directory}"
     )
 }
 

@@ -18,19 +18,19 @@ use tokio::{
 const START: &str = "if test -t 0; then exec sh +i -s 2>/dev/null; fi; exec sh -s";
 /// Time limit for one script.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// After its input has ended, a shell has cleaned up by then.
-const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+/// How long a shell may take to clean up after its input closes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A script for the shell, and where to send the result.
-struct Order {
+struct Request {
     script: String,
     answer: Option<oneshot::Sender<anyhow::Result<String>>>,
 }
 
-/// The shell. When this is dropped its input ends, and it cleans up.
+/// A handle to the shell. Dropping it closes the shell's input, upon which the shell cleans up.
 #[derive(Debug)]
 pub(super) struct Shell {
-    orders: mpsc::UnboundedSender<Order>,
+    orders: mpsc::UnboundedSender<Request>,
 }
 
 /// All shells that were opened, until they have cleaned up. Includes those whose owner was dropped by a Ctrl-C.
@@ -38,18 +38,18 @@ pub(super) struct Shell {
 pub(crate) struct OpenShells(Arc<Mutex<JoinSet<()>>>);
 
 impl OpenShells {
-    fn serve(&self, ends: Ends, inbox: mpsc::UnboundedReceiver<Order>) {
+    fn serve(&self, ends: Connection, inbox: mpsc::UnboundedReceiver<Request>) {
         self.lock().spawn(ends.serve(inbox));
     }
 
-    /// Waits until every shell has ended, but not longer than [`CLOSED_WITHIN`].
+    /// Waits until every shell has exited, for at most [`CLOSE_TIMEOUT`].
     pub(crate) async fn ended(self) {
         let mut serving = std::mem::take(&mut *self.lock());
         let all = async { while serving.join_next().await.is_some() {} };
-        if timeout(CLOSED_WITHIN, all).await.is_err() {
+        if timeout(CLOSE_TIMEOUT, all).await.is_err() {
             crate::output::eshowln!(
-                "warning: a host did not answer within {} s; folders named xtask-* may be left there",
-                CLOSED_WITHIN.as_secs()
+                "warning: a host did not answer within {} s; directories named xtask-* may be left there",
+                CLOSE_TIMEOUT.as_secs()
             );
         }
     }
@@ -66,7 +66,7 @@ impl Shell {
     /// If the machine cannot be reached.
     pub(super) async fn open(ssh: &Ssh, shells: &OpenShells) -> anyhow::Result<Self> {
         let (orders, inbox) = mpsc::unbounded_channel();
-        let ends = Ends {
+        let ends = Connection {
             session: ssh.start(START, None).await?,
             mark: format!("done-{:x}", rand::random::<u64>()),
         };
@@ -81,7 +81,7 @@ impl Shell {
     pub(super) async fn ask(&self, script: &str) -> anyhow::Result<String> {
         let (answer, answered) = oneshot::channel();
         // If the shell has ended, the receiver below reports that.
-        let _ = self.orders.send(Order {
+        let _ = self.orders.send(Request {
             script: script.to_owned(),
             answer: Some(answer),
         });
@@ -93,21 +93,21 @@ impl Shell {
 
     /// Executes a script after all earlier ones, without waiting.
     pub(super) fn tell(&self, script: &str) {
-        let _ = self.orders.send(Order {
+        let _ = self.orders.send(Request {
             script: script.to_owned(),
             answer: None,
         });
     }
 }
 
-struct Ends {
+struct Connection {
     session: Session,
     /// Marks the line with the status of each script.
     mark: String,
 }
 
-impl Ends {
-    async fn serve(mut self, mut inbox: mpsc::UnboundedReceiver<Order>) {
+impl Connection {
+    async fn serve(mut self, mut inbox: mpsc::UnboundedReceiver<Request>) {
         while let Some(order) = inbox.recv().await {
             let done = match timeout(TIMEOUT, self.execute(&order.script)).await {
                 Ok(done) => done,

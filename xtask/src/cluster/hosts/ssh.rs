@@ -22,11 +22,11 @@ use tokio::{
 };
 
 /// Time limit for connecting and logging in, including the login shell's startup files.
-const STARTED_WITHIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the end of an upload, which may still be in buffers on a slow link.
-const UPLOADED_WITHIN: Duration = Duration::from_secs(300);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for the rest of the error output. A background process of ssh may keep the pipe open.
-const ERRORS_WITHIN: Duration = Duration::from_secs(1);
+const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pauses between attempts at a server that drops connections, in milliseconds.
 const RETRY_PAUSES: [u64; 7] = [50, 100, 200, 500, 1000, 2000, 4000];
 /// Lines of output that an error message quotes.
@@ -134,7 +134,7 @@ impl Ssh {
         session.require_binary("install this program there and name it with program=PATH")?;
         // A write fails if the receiver has failed, whose output explains more.
         let _ = session.stdin.write_all(program).await;
-        let reply = timeout(UPLOADED_WITHIN, read_line(&mut session.stdout)).await;
+        let reply = timeout(UPLOAD_TIMEOUT, read_line(&mut session.stdout)).await;
         let reply = reply
             .context("no confirmation arrived")?
             .unwrap_or_default();
@@ -179,7 +179,7 @@ impl Ssh {
             }
             None
         };
-        match timeout(STARTED_WITHIN, marked).await {
+        match timeout(START_TIMEOUT, marked).await {
             Ok(Some((pid, is_binary_safe))) => Ok(Ok(Session {
                 process,
                 stdin,
@@ -189,13 +189,13 @@ impl Ssh {
                 is_binary_safe,
             })),
             Ok(None) => {
-                let _ = timeout(ERRORS_WITHIN, process.wait()).await;
+                let _ = timeout(STDERR_TIMEOUT, process.wait()).await;
                 Ok(Err(banner + "\n" + &stderr.tail().await))
             }
             Err(_) => Err(anyhow!(
                 "the login shell did not run the command within {} s; check whether its startup \
                  files wait for input or start another shell. Its last output: {:?}",
-                STARTED_WITHIN.as_secs(),
+                START_TIMEOUT.as_secs(),
                 banner.trim()
             )),
         }
@@ -269,7 +269,7 @@ impl ErrorOutput {
         match self {
             Self::Drained(task, kept) => {
                 if !task.is_finished() {
-                    let _ = timeout(ERRORS_WITHIN, task).await;
+                    let _ = timeout(STDERR_TIMEOUT, task).await;
                 }
                 kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
             }
@@ -325,7 +325,7 @@ fn in_sh(script: &str) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::cluster::folder::Folder;
+    use crate::cluster::directory::TempDir;
     use tokio::io::AsyncReadExt as _;
 
     /// Runs the command on a pseudo-terminal, with `script` of util-linux.
@@ -347,7 +347,7 @@ pub(super) mod tests {
         session.require_binary("").expect("it is clean");
         session.stdin.write_all(&sent).await.expect("it reads");
         let mut received = Vec::new();
-        let read = timeout(STARTED_WITHIN, session.stdout.read_to_end(&mut received)).await;
+        let read = timeout(START_TIMEOUT, session.stdout.read_to_end(&mut received)).await;
         read.expect("it ends").expect("it is a pipe");
         let expected = [format!("{}\n", session.pid).as_bytes(), &sent].concat();
         assert!(received == expected, "{ssh:?}");
@@ -365,8 +365,8 @@ pub(super) mod tests {
     async fn a_terminal_is_made_transparent() {
         let ssh = stand_in(TERMINAL);
         assert_clean(&ssh).await;
-        let folder = Folder::new(&std::env::temp_dir(), "xtask-upload").expect("a folder");
-        let to = folder.path().join("program");
+        let directory = TempDir::new(&std::env::temp_dir(), "xtask-upload").expect("a folder");
+        let to = directory.path().join("program");
         let program: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
         let uploaded = ssh.upload_program(&program, to.to_str().expect("it is text"));
         uploaded.await.expect("it arrives");
@@ -392,8 +392,8 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn the_limits_of_a_server_are_retried_and_other_errors_are_not() {
-        let folder = Folder::new(&std::env::temp_dir(), "xtask-ssh").expect("a folder");
-        let [count, log] = ["count", "log"].map(|name| folder.path().join(name));
+        let directory = TempDir::new(&std::env::temp_dir(), "xtask-ssh").expect("a folder");
+        let [count, log] = ["count", "log"].map(|name| directory.path().join(name));
         let dropped = "kex_exchange_identification: read: Connection reset by peer";
         let full =
             "mux_client_request_session: session request failed: Session open refused by peer";

@@ -40,9 +40,9 @@ use tokio::{
 const READY: &str = "ready\n";
 const START: &str = "start\n";
 /// Time limit for opening the clients' sessions, in addition to the slack of the links.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for the summary after the run, in addition to the clients' timeout.
-const SUMMARY_WITHIN: Duration = Duration::from_secs(30);
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The work of one generator.
 #[derive(Serialize, Deserialize)]
@@ -83,9 +83,10 @@ impl Generators {
     ) -> anyhow::Result<Self> {
         let mut generators = Vec::new();
         for (index, site) in plan.sites.iter().enumerate() {
-            let (host, cluster, folder) = nodes.location(site.nearest());
+            let (host, cluster, directory) = nodes.location(site.nearest());
             let host = host.context("the nodes run on this machine")?;
-            let mut generator = Generator::spawn(&site.name, index, host, cluster, folder).await?;
+            let mut generator =
+                Generator::spawn(&site.name, index, host, cluster, directory).await?;
             let addresses = nodes.addresses().iter();
             let assignment = Assignment {
                 load: load.clone(),
@@ -98,7 +99,7 @@ impl Generators {
             generators.push(generator);
         }
         for generator in &mut generators {
-            let line = generator.receive(READY_WITHIN + nodes.slack()).await?;
+            let line = generator.receive(READY_TIMEOUT + nodes.slack()).await?;
             ensure!(
                 line == READY,
                 "the load generator at {} printed {line:?}",
@@ -126,7 +127,7 @@ impl Generators {
     pub(crate) async fn collect(self, load: &Load<Connections>) -> anyhow::Result<()> {
         for mut generator in self.0 {
             let line = generator
-                .receive(SUMMARY_WITHIN + load.window.timeout)
+                .receive(SUMMARY_TIMEOUT + load.window.timeout)
                 .await?;
             let context = || format!("reading the results of the clients at {}", generator.site);
             let summary: Summary = serde_json::from_str(&line).with_context(context)?;
@@ -150,13 +151,13 @@ impl Generators {
 }
 
 impl Generator {
-    /// Copies the clients' certificate from `folder` to the host, and starts the process there.
+    /// Copies the clients' certificate from `directory` to the host, and starts the process there.
     async fn spawn(
         site: &str,
         index: usize,
         host: &Host,
         cluster: &str,
-        folder: &Path,
+        directory: &Path,
     ) -> anyhow::Result<Self> {
         let Files {
             certificate,
@@ -164,7 +165,7 @@ impl Generator {
             authority,
         } = Files::of(Role::Client, Path::new(""));
         let files = [certificate, key, authority].map(|file| file.display().to_string());
-        host.send(cluster, folder, &files).await?;
+        host.send(cluster, directory, &files).await?;
         let session = host.load_generator(cluster, index).await;
         Ok(Self {
             site: site.to_owned(),
@@ -195,11 +196,11 @@ impl Generator {
     }
 }
 
-/// The hidden command `load`: runs one generator, with the clients' certificate in `folder`.
+/// The hidden command `load`: runs one generator, with the clients' certificate in `directory`.
 ///
 /// # Errors
 /// When the assignment is invalid, or the parent has gone.
-pub(crate) fn command(folder: &Path) -> anyhow::Result<u8> {
+pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
     let Assignment {
         load,
         site,
@@ -213,7 +214,7 @@ pub(crate) fn command(folder: &Path) -> anyhow::Result<u8> {
     crate::proc::raise_open_files_limit();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
     let _entered = runtime.enter();
-    let mut load = load.build(|link| client(Role::Client, folder, addresses.clone(), link))?;
+    let mut load = load.build(|link| client(Role::Client, directory, addresses.clone(), link))?;
     load.records = load.records.with_journal();
     let load = Arc::new(load);
     let clients = runtime.block_on(clients_at(&load, site))?;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Clients per connection: few enough that the connection is not the bottleneck, enough that they
 /// share packets.
-const CLIENTS_A_LINE: u32 = 256;
+const CLIENTS_PER_CONNECTION: u32 = 256;
 
 /// The part of a [`Plan`] that concerns the clients.
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -90,7 +90,7 @@ impl LoadSpec {
         connect: impl Fn(Option<&LinkControl>) -> anyhow::Result<Client>,
     ) -> anyhow::Result<Load<Connections>> {
         let lines = |clients: u32, link: Option<&LinkControl>| -> anyhow::Result<Vec<_>> {
-            let count = clients.div_ceil(CLIENTS_A_LINE);
+            let count = clients.div_ceil(CLIENTS_PER_CONNECTION);
             (0..count).map(|_| connect(link)).collect()
         };
         let groups = match self.shards {

@@ -39,7 +39,7 @@ enum Does {
     /// Acknowledges every write, and keeps none.
     Forget,
     Slow,
-    /// Answers after a second.
+    /// Responds after one second.
     VerySlow,
     Silence,
     Refuse(Refusal),
@@ -49,7 +49,7 @@ enum Does {
 /// The newest value of each key, and how many writes there were.
 type Stored = Mutex<(BTreeMap<Bytes, (u64, Bytes)>, u64)>;
 
-/// How many operations are under way, how many were at the same time, and the shortest time that one had.
+/// The number of operations in flight, its peak, and the shortest timeout that any had.
 #[derive(Default)]
 struct Seen {
     under_way: usize,
@@ -60,7 +60,7 @@ struct Seen {
 struct Nodes(Vec<Does>, Stored, Mutex<Seen>);
 
 impl Nodes {
-    /// Carries out an operation. Versions count all writes.
+    /// Executes an operation. Versions count all writes.
     fn carry_out(&self, body: Bytes, keeps: bool) -> kv::Outcome {
         let (stored, writes) = &mut *self.1.lock().expect("nobody has panicked");
         match kv::decode(body).expect("it is an operation") {
@@ -278,7 +278,8 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
     assert!(!check.ok && !check.is_broken(), "{check:?}");
 }
 
-/// All at once, long values came too late, and few at a time, many keys took minutes on long links.
+/// Regression test: with all reads in flight, large values timed out; with few, many keys took
+/// minutes on long links.
 #[tokio::test(start_paused = true)]
 async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
     let second = Duration::from_secs(1);
@@ -368,7 +369,7 @@ async fn accounts_at_shards_that_are_silent_are_not_all_waited_for() {
     }
 }
 
-/// A coordinator gives up a transfer before its client does, when the client has a long time-out.
+/// A coordinator gives up a transfer before its client does, when the client has a long timeout.
 #[tokio::test(start_paused = true)]
 async fn transfers_that_are_aborted_because_a_node_is_silent_do_not_end_an_outage() {
     for (reason, is_over) in [("timeout: node 2 has not voted", false), ("locked", true)] {
@@ -442,7 +443,7 @@ async fn an_open_loop_drains_and_loses_nothing() {
 
 #[tokio::test]
 async fn an_open_loop_counts_the_wait_for_a_free_client() {
-    // Four clients that need 20 ms each serve 200 a second; 300 are asked for.
+    // Four clients that need 20 ms each can serve 200 operations per second, but 300 are requested.
     let (records, _) = run(vec![Does::Slow], Some(300.0)).await;
     let measured = records.recorder().measured();
     assert_eq!(measured.lost, 0);

@@ -1,5 +1,5 @@
-//! Whether nodes on other machines are connected to each other. Where a firewall or a route is missing between two of them, the
-//! others may serve all the same, and the figures would be those of fewer nodes.
+//! Checks that remote nodes are connected to each other. If a firewall or a missing route separates
+//! two of them, the others may still serve, and the figures would describe a smaller cluster.
 
 use super::Nodes;
 use crate::cluster::plan::Plan;
@@ -9,31 +9,32 @@ use consensus_core::NodeId;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// Nodes that are not connected after this time, and the slack of their links, never will be: by then each has tried several times.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
-/// Interval at which nodes that are not are asked again.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+/// Timeout for nodes to connect, in addition to the slack of the links. Allows for several
+/// attempts.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Polling interval for nodes that are not connected yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Nodes {
     /// Waits until all nodes are connected to each other.
     ///
     /// # Errors
-    /// An error that names nodes which are not.
+    /// Names the nodes that are not.
     pub(crate) async fn connected(&mut self, plan: &Plan) -> anyhow::Result<()> {
-        let until = Instant::now() + CONNECTED_WITHIN + self.slack;
+        let until = Instant::now() + CONNECT_TIMEOUT + self.slack;
         while let Some(parted) = self.parted(plan).await {
-            if let Some(casualty) = self.casualty() {
-                return Err(casualty);
+            if let Some(unexpected_exit) = self.unexpected_exit() {
+                return Err(unexpected_exit);
             }
             if Instant::now() >= until {
                 bail!("{parted}");
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Names nodes that have lost each other by the end of a run, unless faults explain it.
+    /// Reports nodes that are disconnected at the end of a run, unless faults explain it.
     pub(crate) async fn lost_each_other(&self, plan: &Plan) -> Option<String> {
         match plan.faults.faults.is_empty() {
             true => {
@@ -69,8 +70,8 @@ impl Nodes {
     }
 }
 
-/// The node that lacks the most connections, and the nodes to which it has none. `known` has the connections of each node
-/// that has told them: one of the two is enough to know that there is none.
+/// The node that lacks the most connections, and the nodes to which it has none. `known` holds the
+/// connections of each node that reported them; a report from either end is enough.
 fn apart(nodes: &[NodeId], known: &BTreeMap<NodeId, Vec<u16>>) -> Option<(NodeId, Vec<NodeId>)> {
     let lacks = |node: &NodeId, other: &NodeId| {
         let connected = known.get(node);
@@ -102,7 +103,7 @@ mod tests {
         let first = Some((NodeId(1), vec![NodeId(2), NodeId(3)]));
         assert_eq!(apart(&[(1, &[]), (2, &[3]), (3, &[2])]), first);
         assert_eq!(apart(&[(2, &[3]), (3, &[2])]), first);
-        // What is not known is no lack.
+        // An unknown connection does not count as missing.
         assert_eq!(apart(&[(2, &[1, 3])]), None);
     }
 }

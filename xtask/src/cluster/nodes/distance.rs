@@ -1,4 +1,5 @@
-//! Round trips of nodes on other machines. There no `--link` says how long they are, and time limits have to follow them.
+//! Measures the round-trip times of remote nodes. No `--link` gives them, and timeouts must scale
+//! with them.
 
 use super::Nodes;
 use crate::cluster::link;
@@ -10,35 +11,35 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// A node that has not answered after this time tells nothing.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-/// Questions to each node, of which the fastest counts: a busy processor is no distance.
-const QUESTIONS: usize = 3;
-/// The round trip to a node that has not answered, if none has. Hardly any two places on Earth are farther apart.
+/// Timeout for measuring one node.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of pings per node. The fastest counts, to filter out CPU delays.
+const PINGS: usize = 3;
+/// The round-trip time to assume if no node responds. Hardly any path on Earth is longer.
 const FAR: Duration = Duration::from_secs(1);
 
-/// Nodes that have just started are connected to each other by then and some round trips.
-const CONNECTED_WITHIN: Duration = Duration::from_millis(250);
-/// Interval at which nodes that are not are asked again.
-const ASK_EVERY: Duration = Duration::from_millis(10);
+/// How long new nodes may take to connect to each other, in addition to some round trips.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Polling interval for nodes that are not connected yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What is known of one node.
+/// The round-trip times known for one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Distance {
     /// The round trip from this machine to the node.
     away: Duration,
-    /// The longest that the node has measured to others, if it has told any.
+    /// The longest round trip that the node reports to a peer.
     between: Duration,
-    /// Whether it has told those to all others.
+    /// Whether it has reported the round trips to all peers.
     is_complete: bool,
-    /// Whether it will tell more once it is connected to all others.
+    /// Whether it will report more once it is connected to all peers.
     is_connecting: bool,
 }
 
 impl Distance {
-    /// Takes over what the node's status says of the `others`.
+    /// Updates from the status of a node that has `others` peers.
     fn learn(&mut self, status: &str, others: usize) {
-        // A baseline runs alone, and tells of no others.
+        // A baseline has no peers.
         self.is_complete |= others == 0;
         let status: Measured = serde_json::from_str(status).unwrap_or_default();
         let Some(told) = status.round_trips_us else {
@@ -51,14 +52,14 @@ impl Distance {
     }
 }
 
-/// The part of a node's status that says how far the others are. A node with several groups does not.
+/// The round-trip times in a node's status. A node with several groups does not report them.
 #[derive(Deserialize, Default)]
 struct Measured {
     round_trips_us: Option<BTreeMap<String, u64>>,
 }
 
-/// Asks nodes again that were not connected to all `others` yet: a near one has answered every question before it has
-/// reached a far one.
+/// Polls the nodes that were not yet connected to all `others`. A nearby node answers every ping
+/// before it has reached a distant one.
 async fn ask_again(
     known: &mut [(NodeId, Distance)],
     others: usize,
@@ -76,48 +77,48 @@ async fn ask_again(
                 distance.learn(&status, others);
             }
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The longest round trip between any two of `nodes` nodes, or to one, and whether a part of that had to be assumed.
+/// The longest round trip to or between `nodes` nodes, and whether it is partly an estimate.
 fn longest(distances: &[Distance], nodes: usize) -> (Duration, bool) {
     let mut away: Vec<_> = distances.iter().map(|node| node.away).collect();
     away.sort_unstable();
     if away.len() < nodes {
-        // A silent node counts as far as the farthest.
+        // Assume that an unresponsive node is as far away as the farthest.
         away.resize(nodes, away.last().copied().unwrap_or(FAR));
     }
-    // Two nodes are rarely farther from each other than by way of this machine.
+    // The direct path between two nodes is rarely longer than the one through this machine.
     let detour: Duration = away.iter().rev().take(2).sum();
     let between = distances.iter().map(|node| node.between).max();
     let known = between.unwrap_or_default().max(detour);
     let is_known = distances.len() == nodes && distances.iter().all(|node| node.is_complete);
     match is_known {
         true => (known, false),
-        // And hardly ever twice as far.
+        // It is hardly ever twice as long.
         false => (known.max(2 * detour), true),
     }
 }
 
 impl Nodes {
-    /// Measures how far the nodes are, and gives them time accordingly.
+    /// Measures the round-trip times, and extends the timeouts accordingly.
     pub(super) async fn measure_distances(&mut self) {
         let mut asking = JoinSet::new();
         let nodes = self.alive();
         let count = nodes.len() - 1;
         for node in nodes {
             let operator = Arc::clone(self.operator());
-            asking.spawn(timeout(ANSWERED_WITHIN, async move {
-                // The first answer comes after a handshake.
-                operator.inspect(node, ANSWERED_WITHIN).await.ok()?;
+            asking.spawn(timeout(PING_TIMEOUT, async move {
+                // The first response includes a handshake.
+                operator.inspect(node, PING_TIMEOUT).await.ok()?;
                 let mut distance = Distance {
-                    away: ANSWERED_WITHIN,
+                    away: PING_TIMEOUT,
                     ..Distance::default()
                 };
-                for _ in 0..QUESTIONS {
+                for _ in 0..PINGS {
                     let asked = Instant::now();
-                    let status = operator.inspect(node, ANSWERED_WITHIN).await.ok()?;
+                    let status = operator.inspect(node, PING_TIMEOUT).await.ok()?;
                     distance.away = distance.away.min(asked.elapsed());
                     distance.learn(&status, count);
                 }
@@ -129,8 +130,8 @@ impl Nodes {
         let distances = |known: &[(NodeId, Distance)]| -> Vec<_> {
             known.iter().map(|(_, distance)| *distance).collect()
         };
-        // What is assumed for want of answers is time enough for them.
-        let within = CONNECTED_WITHIN + longest(&distances(&known), count + 1).0;
+        // The estimate for the missing round trips bounds the wait for them.
+        let within = CONNECT_TIMEOUT + longest(&distances(&known), count + 1).0;
         let operator = self.operator();
         ask_again(&mut known, count, within, async |node, within| {
             operator.inspect(node, within).await.ok()
@@ -142,7 +143,7 @@ impl Nodes {
         let (longest, is_assumed) = longest(&known, count + 1);
         if is_assumed {
             crate::output::eshowln!(
-                "not every node says how far the others are; time limits assume round trips of {} ms",
+                "not every node reports its round-trip times; timeouts assume {} ms",
                 longest.as_millis().max(1)
             );
         }
@@ -171,7 +172,8 @@ mod tests {
         assert_eq!(nodes([(1, 600), (280, 600), (1, 1)]), ms(600));
     }
 
-    /// Its answers came before its connection to a node far away, and twice the distance was assumed.
+    /// Regression test: the node responded before it had connected to a distant peer, so twice the
+    /// distance was assumed.
     #[tokio::test]
     async fn a_node_that_is_not_connected_yet_is_asked_again() {
         let early = r#"{"node": 1, "round_trips_us": {"2": 90}}"#;
@@ -202,7 +204,7 @@ mod tests {
         assert_eq!(longest(&[alone], 1), (alone.away, false));
     }
 
-    /// Nodes with several groups do not say how far the others are, and one may not answer at all.
+    /// Nodes with several groups do not report round trips, and a node may not respond at all.
     #[test]
     fn an_unknown_distance_is_not_taken_for_zero() {
         let ms = Duration::from_millis;

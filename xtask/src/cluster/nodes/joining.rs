@@ -1,4 +1,4 @@
-//! Nodes that come to a group that runs: new ones, and those whose disk was lost.
+//! Adds nodes to a running group: new ones, and those that have lost their disk.
 
 use super::Nodes;
 use crate::{certs::Files, cluster::node_file::data, node::config::Joins};
@@ -16,8 +16,8 @@ impl Nodes {
         config.node = node.0;
         config.joins = Joins::New;
         config.listen = (Ipv4Addr::LOCALHOST, 0).into();
-        config.data = data(self.folder.path(), node);
-        config.identity = Files::of(Role::Node(node), self.folder.path()).into();
+        config.data = data(self.directory.path(), node);
+        config.identity = Files::of(Role::Node(node), self.directory.path()).into();
         if let Some(link) = &mut config.link {
             link.seed = link.seed.wrapping_add(node.0.into());
             link.commands.clear();
@@ -31,7 +31,7 @@ impl Nodes {
     /// Gives a node that is down a new disk, and returns how the group can reach it then.
     ///
     /// # Errors
-    /// When its old folder cannot be renamed.
+    /// When its old directory cannot be renamed.
     pub(crate) fn renew(&self, node: NodeId) -> anyhow::Result<Member> {
         let config = self.config(node)?;
         let disk = crate::node::renew(&config)?;

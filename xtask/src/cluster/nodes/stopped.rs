@@ -1,4 +1,4 @@
-//! Processes that are stopped for a while and then go on.
+//! Pauses and resumes node processes.
 
 use super::Nodes;
 use consensus_core::NodeId;
@@ -18,7 +18,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Lets a stopped process go on, and returns the commands that it has missed.
+    /// Resumes a paused process, and returns the commands that it missed.
     ///
     /// # Errors
     /// When it does not run.
@@ -33,7 +33,7 @@ impl Nodes {
         self.stopped.keys().copied().collect()
     }
 
-    /// Keeps a command for the links of a stopped process. Returns whether the process is stopped.
+    /// Queues a link command for a paused process. Returns whether the process is paused.
     pub(crate) fn postpone(&mut self, node: NodeId, command: &str) -> bool {
         let missed = self.stopped.get_mut(&node);
         missed
@@ -48,7 +48,7 @@ mod tests {
     use std::time::Duration;
     use tokio::process::Command;
 
-    /// To ask this node panics.
+    /// Querying this node panics.
     #[tokio::test]
     async fn a_stopped_node_is_not_asked_who_leads() {
         let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
@@ -57,24 +57,24 @@ mod tests {
         assert!(nodes.leaders().await.is_empty());
     }
 
-    /// Its clients wait for the same round trip, so it writes less than once a second.
+    /// Its clients wait for the same round trip, so it writes less than once per second.
     #[tokio::test]
     async fn a_node_with_long_links_has_time_for_the_write_that_ends_it() {
         let mut program = Command::new("sh");
         program.args(["-c", "sleep 1.2"]);
         let mut nodes = Nodes::of(program, Duration::from_secs(60));
-        let hit = nodes.await_ends(&[NodeId(1)], true).await;
+        let hit = nodes.await_crashes(&[NodeId(1)], true).await;
         assert_eq!(hit.expect("it runs"), [NodeId(1)], "it was killed before");
     }
 
-    /// Its packets die with it, so that the other node has nothing to write before an election, if ever.
+    /// Once the first node is dead, the other has nothing to write until an election, if ever.
     #[tokio::test]
     async fn a_power_loss_that_has_ended_one_node_does_not_wait_for_idle_ones() {
         let mut nodes = Nodes::of(Command::new("true"), Duration::from_secs(60));
         let mut idle = Command::new("sh");
         idle.args(["-c", "exec sleep 20"]);
         nodes.and(NodeId(2), idle);
-        let hit = nodes.await_ends(&[NodeId(2), NodeId(1)], true).await;
+        let hit = nodes.await_crashes(&[NodeId(2), NodeId(1)], true).await;
         assert_eq!(hit.expect("both run"), [NodeId(1)]);
         assert!(nodes.alive().is_empty());
     }

@@ -110,7 +110,7 @@ fn an_election_timeout_is_for_those_that_elect() {
     let given: Vec<_> = both.iter().map(|plan| plan.election_timeout).collect();
     assert_eq!(given, [None, Some(Duration::from_secs(2))]);
     // New nodes wait for a leader before one of them becomes it.
-    let waits = |plan: &Plan| plan.serves_within(Duration::ZERO);
+    let waits = |plan: &Plan| plan.startup_timeout(Duration::ZERO);
     assert!(waits(&both[1]) >= waits(&both[0]) + 2 * Duration::from_secs(2));
     assert!(plans(&["paxos"]).is_err());
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Candidates for the separator of cells. The comma is last because it also occurs in numbers.
 const SEPARATORS: [u8; 4] = *b";\t|,";
-/// The header is searched below at most so many rows.
+/// The maximum number of title rows above the header.
 const TITLE_ROWS_MAX: usize = 20;
 /// Cells that stand for no value, in lower case.
 const BLANKS: [&str; 8] = ["", "-", "–", "—", "x", "n/a", "na", "#n/a"];

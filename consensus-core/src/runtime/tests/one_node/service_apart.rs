@@ -1,4 +1,4 @@
-//! Its service on a task of its own, which is slow or hangs.
+//! A node whose service runs on its own task, and is slow or hangs.
 
 use super::*;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     runtime::{AwakeGroups, start_among},
 };
 
-/// What a service has not handled stays in memory, and a few long commands would fill it.
+/// Unhandled events stay in memory, and a few large commands would exhaust it.
 #[expect(
     clippy::await_holding_lock,
     reason = "the service must block meanwhile"
@@ -49,7 +49,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_and_not_what_is_
     until("the log goes on", || bench.disk.taken() > last).await;
 }
 
-/// Otherwise a leader that needs this node would hear nothing from it until the whole batch is applied.
+/// Otherwise a leader that needs this node would get no response until the whole batch is applied.
 #[expect(
     clippy::await_holding_lock,
     reason = "the service must block meanwhile"
@@ -66,7 +66,7 @@ async fn a_node_reads_on_when_its_service_has_handled_enough_of_a_batch() {
     let (first, second) = (call(&bench.node, "a"), call(&bench.node, "wait"));
     until("the disk has both", || bench.disk.taken() >= 2).await;
     let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
-    // Both answers together stand for more than may wait, and one of them for less.
+    // The two events together exceed the byte limit, but one alone does not.
     while bench.node.counts().record_bytes <= 9 << 10 {
         receive(bench.node.inbox(), Message::Store { number: 7 }).await;
         settle().await;
@@ -85,7 +85,7 @@ async fn a_node_reads_on_when_its_service_has_handled_enough_of_a_batch() {
     assert_eq!(second.await, Answer::Done(body("wait")));
 }
 
-/// Tokio has a limited number of threads for work that blocks, and services that do not return hold them all.
+/// Tokio has a limited number of blocking threads, and hung services can occupy them all.
 #[expect(
     clippy::await_holding_lock,
     reason = "the services must block meanwhile"
@@ -123,7 +123,7 @@ fn a_node_whose_service_finds_no_thread_says_so_and_ends_in_order() {
         let stopped = tokio::spawn(bench.node.shutdown());
         let since = std::time::Instant::now();
         while !stopped.is_finished() {
-            // For a node that waits for ever to fail, not a bound for one that works.
+            // Only a guard against hanging forever, not a performance bound.
             assert!(since.elapsed() < Duration::from_secs(60), "it waits");
             tokio::time::advance(Duration::from_secs(1)).await;
         }
@@ -134,7 +134,7 @@ fn a_node_whose_service_finds_no_thread_says_so_and_ends_in_order() {
     });
 }
 
-/// Services whose batches have been short share a thread. Calls for `busy` are answered without the log.
+/// Services with short batches share a thread. `busy` calls are rejected without using the log.
 #[expect(
     clippy::await_holding_lock,
     reason = "the service must block meanwhile"

@@ -20,7 +20,7 @@ fn read() -> Call {
     }
 }
 
-/// The questions in `requests`, each with its number.
+/// The shard requests in `requests`, each with its ID.
 fn asks(requests: &mut Vec<Request>) -> Vec<(u64, Ask)> {
     let asks = requests.drain(..).map(|request| match request {
         Request::Ask { id, body, .. } => (id, Ask::decode(body).expect("it was encoded here")),
@@ -29,7 +29,7 @@ fn asks(requests: &mut Vec<Request>) -> Vec<(u64, Ask)> {
     asks.collect()
 }
 
-/// The shard that does not know the transaction answers first.
+/// The shard that does not know the transaction replies first.
 #[test]
 fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
@@ -103,7 +103,7 @@ const TRANSACTION: Transaction = Transaction {
     sequence: 1,
 };
 
-/// Over a link of 1 Mbit/s each question takes 1.6 s, behind those before it.
+/// On a link of 1 Mbit/s each request takes 1.6 s, and queues behind earlier ones.
 #[test]
 fn a_long_transaction_over_a_slow_link_is_answered() {
     const EACH: Duration = Duration::from_millis(1_600);
@@ -142,7 +142,7 @@ fn a_long_transaction_over_a_slow_link_is_answered() {
     );
 }
 
-/// A machine that does not host the shard any more drops the question.
+/// A machine that no longer hosts the shard drops the request.
 #[test]
 fn a_long_transaction_is_soon_asked_again_once() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
@@ -166,7 +166,7 @@ fn a_long_transaction_is_soon_asked_again_once() {
     assert_eq!(asks(out.requests).len(), 1);
 }
 
-/// The shard remembers one call for each place, so that a question that is asked twice is carried out once.
+/// The shard remembers one call per slot, so that a resent request is executed once.
 #[test]
 fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
@@ -207,7 +207,7 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
     };
     assert_eq!((first, second), (one, two));
 
-    // The first answer ends the first call, and its place is free.
+    // The first reply completes the first call, and frees its slot.
     let transaction = TRANSACTION;
     let committed = encode(&Reply::Committed { transaction });
     gateway.answered(now, question, Some(committed), &mut out);
@@ -223,7 +223,7 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
     );
 }
 
-/// Over a slow link the first answer is there long before that to the newest question.
+/// On a slow link, the first reply arrives long before the reply to the newest request.
 #[test]
 fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
@@ -261,7 +261,7 @@ fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
     assert_eq!(*out.answers, [(CallId(1), Answer::Done(outcome))]);
 }
 
-/// Each waits in memory until its shards have answered.
+/// Each transaction stays in memory until its shards have replied.
 #[test]
 fn a_burst_of_long_transactions_is_refused() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));

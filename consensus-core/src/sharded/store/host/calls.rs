@@ -1,24 +1,24 @@
-//! How a shard recognises a call about which a machine asks again.
+//! Deduplication of the requests that a machine resends for one call.
 
 use crate::{ClientId, NodeId, Sequence};
 use alloc::collections::BTreeMap;
 
-/// Calls of one machine that a shard remembers, to recognise questions that were overtaken.
+/// Number of calls per machine that a shard remembers, to detect reordered requests.
 pub(super) const CALLS: usize = 16_384;
 
-/// The newest question about each call of one machine.
+/// The newest request ID for each call of one machine.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     newest: BTreeMap<u64, u64>,
-    /// The calls by their newest questions.
+    /// The inverse of `newest`.
     questions: BTreeMap<u64, u64>,
-    /// Questions up to this one are forgotten, and no longer served. The calls still are: a machine that has no answer
-    /// asks again, with a higher number.
+    /// Requests up to this ID are forgotten and ignored. Their calls still succeed, because a
+    /// machine without a reply resends with a higher ID.
     forgotten: Option<u64>,
 }
 
 impl Calls {
-    /// Whether `id` is a new question about `call`.
+    /// Records request `id`, and returns whether it is the newest for `call`.
     pub(super) fn admit(&mut self, call: u64, id: u64) -> bool {
         let newest = self.newest.get(&call).copied();
         if Some(id) <= self.forgotten.max(newest) {
@@ -38,10 +38,10 @@ impl Calls {
     }
 }
 
-/// The client whose last call is remembered, and the number of its call.
+/// The client ID and sequence number under which a call is deduplicated.
 ///
-/// For a call without a session that is the machine, which asks again until it has an answer: each question would be
-/// carried out otherwise. Sessions draw their numbers at random, and none has these.
+/// For a call without a session, the ID is derived from the sending machine, whose resends would
+/// otherwise each be executed. Session IDs are random, and in practice never collide with these.
 pub(super) fn caller(
     (machine, origin): (NodeId, u64),
     call: u64,

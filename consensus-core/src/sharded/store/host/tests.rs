@@ -1,4 +1,4 @@
-//! A hosted shard, and questions that come again.
+//! A hosted shard's handling of resent requests.
 
 use super::{calls::CALLS, *};
 
@@ -22,9 +22,9 @@ fn ask_from(
         age: 0,
         steps,
     };
-    let asker = Asker { machine, id };
+    let requester = Requester { machine, id };
     let mut requests = Vec::new();
-    hosted.asked(asker, kv::encode(&ask), &mut requests);
+    hosted.asked(requester, kv::encode(&ask), &mut requests);
     requests
 }
 
@@ -41,7 +41,7 @@ fn hosted() -> Hosted {
     hosted
 }
 
-/// Its counter of starts has begun anew, and its numbers with it.
+/// Its boot number has restarted, and so have its call numbers.
 #[test]
 fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
     let mut hosted = hosted();
@@ -55,13 +55,17 @@ fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
             steps: alloc::vec![Step::Delete { key: "key".into() }],
         };
         let (machine, mut requests) = (NodeId(1), Vec::new());
-        hosted.asked(Asker { machine, id: 2 }, kv::encode(&ask), &mut requests);
+        hosted.asked(
+            Requester { machine, id: 2 },
+            kv::encode(&ask),
+            &mut requests,
+        );
         matches!(requests[..], [Request::Node { .. }])
     };
     assert_eq!([ask(0), ask(0), ask(77)], [true, false, true]);
 }
 
-/// The machine asks again when the answer takes long.
+/// The machine resends the request when the reply is slow.
 #[test]
 fn a_call_without_a_session_begins_one_transaction() {
     let mut hosted = hosted();
@@ -73,7 +77,8 @@ fn a_call_without_a_session_begins_one_transaction() {
     assert_eq!(ask(2, 1, 2), 1, "another machine's");
 }
 
-/// A machine may have more calls open than a shard remembers, and asks about each until it is answered.
+/// A machine may have more open calls than a shard remembers, and resends each until it gets a
+/// reply.
 #[test]
 fn a_call_is_answered_although_many_came_after_it() {
     let mut hosted = hosted();
@@ -152,7 +157,7 @@ fn a_shard_rejects_keys_of_other_shards() {
         });
         for (id, ask) in (1..).zip(asks) {
             let (machine, mut requests) = (NodeId(2), Vec::new());
-            hosted.asked(Asker { machine, id }, kv::encode(&ask), &mut requests);
+            hosted.asked(Requester { machine, id }, kv::encode(&ask), &mut requests);
             let is_rejected =
                 matches!(&requests[..], [Request::Answer { body, .. }] if *body == rejection);
             assert_eq!(is_rejected, is_foreign, "{ask:?}: {requests:?}");

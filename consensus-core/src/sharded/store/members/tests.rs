@@ -80,7 +80,8 @@ impl Machine {
         self.reply_to(id, shard, group);
     }
 
-    /// The shards that were asked to change since the last look, and which of their members.
+    /// The change requests since the last call: each shard, and the membership index that it
+    /// expects.
     fn changed(&mut self) -> Vec<(u16, u64)> {
         let changed = self.requests.drain(..).filter_map(|request| {
             let Request::Ask { shard, body, .. } = request else {
@@ -141,7 +142,8 @@ fn what_one_shard_cannot_do_none_does() {
     }
 }
 
-/// This machine was cut off meanwhile, and the operator has readmitted the third one by way of another.
+/// This machine was partitioned, and the operator has readmitted the third machine through another
+/// one.
 #[test]
 fn a_removal_is_given_up_when_the_members_have_become_others() {
     let mut machine = Machine::new();

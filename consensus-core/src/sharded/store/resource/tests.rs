@@ -16,7 +16,7 @@ fn transaction(sequence: u64) -> Transaction {
     }
 }
 
-/// The vote on the first call of a client that has the transaction's number.
+/// The vote on the first call of a client whose ID is the transaction's number.
 fn vote(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Vote {
     let work = Work {
         age: 0,
@@ -29,7 +29,7 @@ fn vote(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Vote {
     votes.pop().expect("nothing is locked").1
 }
 
-/// Prepares such a call. Returns what is to be committed.
+/// Prepares such a call, and returns its redo data.
 fn prepare_steps(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Bytes {
     match vote(store, sequence, steps) {
         Vote::Yes { redo } => redo,
@@ -47,7 +47,7 @@ fn commit(store: &mut Store, sequence: u64) {
     store.commit(transaction(sequence), redo, &mut Votes::new());
 }
 
-/// What they have found pins old values in memory.
+/// Their results pin old values in memory.
 #[test]
 fn only_reads_are_remembered_and_not_for_ever() {
     let mut store = empty(usize::MAX);
@@ -91,7 +91,7 @@ fn clients_that_do_not_come_back_are_forgotten() {
     assert!(store.last_call(ClientId(1)).is_none() && store.last_call(ClientId(2)).is_some());
 }
 
-/// Otherwise its client, which has no answer yet, would have it carried out again.
+/// Otherwise its client, which has no response yet, would retry and execute it again.
 #[test]
 fn the_result_of_a_transaction_that_waited_long_is_remembered() {
     let mut store = empty(1);
@@ -100,7 +100,7 @@ fn the_result_of_a_transaction_that_waited_long_is_remembered() {
     others.for_each(|client| commit(&mut store, client));
     store.commit(transaction(1), waited, &mut Votes::new());
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(2)).is_none());
-    // Nor does a new host forget it first.
+    // A new host does not evict it first either.
     let state = store.checkpoint().expect("one is due");
     let mut store = empty(1);
     store.restore(state);
@@ -108,7 +108,7 @@ fn the_result_of_a_transaction_that_waited_long_is_remembered() {
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(3)).is_none());
 }
 
-/// Ten thousand keys that had values of 1 MiB for a moment would take 10 GiB.
+/// Otherwise ten thousand keys that briefly had values of 1 MiB would pin 10 GiB.
 #[test]
 fn a_key_keeps_nothing_of_the_memory_in_which_it_came() {
     let mut store = empty(1);
@@ -136,7 +136,8 @@ fn a_key_keeps_nothing_of_the_memory_in_which_it_came() {
     assert_eq!(restored.read(&keys), store.read(&keys));
 }
 
-/// What a shard writes is one record, which every replica holds in memory, and which each next leader sends again.
+/// A shard's writes form one record, which every replica holds in memory and every new leader
+/// resends.
 #[test]
 fn appending_to_many_long_values_at_once_is_refused() {
     let mut store = empty(usize::MAX);
@@ -147,7 +148,7 @@ fn appending_to_many_long_values_at_once_is_refused() {
         store.items.insert(key.clone(), Item { version, value });
     }
     let append = |keys: &[Bytes]| {
-        // Twice each: only the whole value counts.
+        // Append to each key twice: only the final value counts.
         let steps = keys.iter().chain(keys).map(|key| Step::Append {
             key: key.clone(),
             value: "x".into(),
@@ -165,7 +166,7 @@ fn appending_to_many_long_values_at_once_is_refused() {
     assert!(lengths.eq([Some((1 << 20) + 2), Some(1 << 20)]));
 }
 
-/// No backup could be taken of it.
+/// Such an item could not be backed up.
 #[test]
 fn a_long_key_and_the_longest_value_are_refused_together() {
     let mut store = empty(usize::MAX);

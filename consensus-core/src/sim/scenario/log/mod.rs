@@ -50,12 +50,12 @@ use bytes::Bytes;
 pub struct LogWords {
     tokens: u64,
     waiting: SortedMap<Token, NodeId>,
-    /// Proposals with a known index: they wait until an entry commits there.
+    /// Proposals with a known index. They wait until an entry commits there.
     placed: SortedMap<Token, Index>,
     committed: SortedMap<(Index, NodeId), String>,
     newest: SortedMap<NodeId, Run>,
     leaders: SortedMap<NodeId, (Epoch, Option<NodeId>)>,
-    /// The newest read of each node, and its answer: an older one may be answered later.
+    /// The newest read of each node, and below, its result. An older read may complete later.
     reading: SortedMap<NodeId, Token>,
     reads: SortedMap<NodeId, Index>,
     restored: SortedMap<NodeId, Index>,
@@ -139,7 +139,7 @@ impl LogWords {
         Token(self.tokens)
     }
 
-    /// The entries up to `last` are decided: proposals at `node` with an index up to there no longer wait.
+    /// Completes the proposals at `node` whose index is at most `last`, which is decided.
     fn settle(&mut self, node: NodeId, last: Index) {
         let waiting = &mut self.waiting;
         self.placed.retain(|token, place| {

@@ -92,7 +92,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             Verb::Duplicate => self.world.double(place),
             Verb::Hold => self.waiting.push(id),
             // Restart the message's delay, as if it had just been sent.
-            Verb::Release => self.sent_anew.push((id, self.world.now)),
+            Verb::Release => self.resent.push((id, self.world.now)),
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub(super) struct Stage<A: Algorithm, W> {
     /// IDs of individually held messages.
     waiting: Vec<u64>,
     /// The ID and release time of messages that were held.
-    sent_anew: Vec<(u64, u64)>,
+    resent: Vec<(u64, u64)>,
     chance: Chance,
     /// Whether syncs take their configured time. False while the cluster runs freely.
     is_timed: bool,
@@ -122,10 +122,10 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         watch: Option<Watch<A>>,
     ) -> Result<Self, String> {
         let members = Members::new((1..=count).map(NodeId)).map_err(|e| e.to_string())?;
-        let (mut chosen, mut rest_after) = (A::Options::default(), None);
+        let (mut chosen, mut quiesce_after) = (A::Options::default(), None);
         for (name, value) in options {
             if name == REST {
-                rest_after = Some(rest(value)?);
+                quiesce_after = Some(rest(value)?);
             } else {
                 configure(&mut chosen, name, value)?;
             }
@@ -137,7 +137,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         world.told = Some(Vec::new());
         world.trace = Some(Vec::new());
         world.watch = watch;
-        world.rest_after = rest_after;
+        world.quiesce_after = quiesce_after;
         world.note(None, || What::Note(line.to_string()));
         let mut stage = Self {
             world,
@@ -145,7 +145,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             pace: Pace::new(usize::from(count)),
             held: Vec::new(),
             waiting: Vec::new(),
-            sent_anew: Vec::new(),
+            resent: Vec::new(),
             chance: Chance::new(1, 1),
             is_timed: false,
             is_ended: false,

@@ -46,7 +46,7 @@ impl Stored {
 
     pub(in super::super) fn decode(bytes: &[u8]) -> Result<Self, Flaw> {
         if bytes.len() < 14 || bytes[..8] != IDENTITY_MAGIC {
-            return Err(Flaw::Bytes("not a file of identity"));
+            return Err(Flaw::Bytes("not an identity file"));
         }
         let version = u16_at(bytes, 12);
         if bytes.len() != IDENTITY_LENGTH && version <= NO_DOWNGRADE {
@@ -134,7 +134,7 @@ impl SegmentHeader {
     /// Returns the decoded header and the checksum seed for the segment's write groups.
     pub(in super::super) fn decode(bytes: &[u8]) -> Result<(Self, u32), Flaw> {
         if bytes.len() < SEGMENT_FIXED || bytes[..8] != SEGMENT_MAGIC {
-            return Err(Flaw::Bytes("no header of a segment"));
+            return Err(Flaw::Bytes("no segment header"));
         }
         let length = u32_at(bytes, 12) as usize;
         if length < SEGMENT_FIXED || length > bytes.len() {

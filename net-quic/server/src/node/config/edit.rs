@@ -108,14 +108,15 @@ fn edited(bytes: &[u8], values: &[(&str, String)], peers: &[Peer]) -> anyhow::Re
 
 fn replace(file: &Path, text: &[u8]) -> io::Result<()> {
     files::replace(file, text)?;
-    // The old file could come back after a crash of the machine, and let a blank disk vote.
-    sync_names(&fs::canonicalize(file)?)
+    // Without this sync the old file could reappear after a machine crash, and let a blank disk
+    // vote.
+    sync_parent(&fs::canonicalize(file)?)
 }
 
-/// Makes the name of a file durable, where the file system can.
-fn sync_names(file: &Path) -> io::Result<()> {
-    let folder = file.parent().unwrap_or(Path::new("/"));
-    match File::open(folder)?.sync_all() {
+/// Syncs a file's parent directory, if the file system supports that.
+fn sync_parent(file: &Path) -> io::Result<()> {
+    let directory = file.parent().unwrap_or(Path::new("/"));
+    match File::open(directory)?.sync_all() {
         Err(error)
             if matches!(
                 error.kind(),
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
     use consensus_node_core::files::write_in_place;
 
-    /// So it is with a single file that is mounted into a container.
+    /// For example, a single file that is mounted into a container.
     #[test]
     fn a_file_that_cannot_be_replaced_is_written_in_place() {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -145,7 +146,7 @@ mod tests {
         }
     }
 
-    /// A file that may not grow is like one on a full disk.
+    /// A file that is sealed against growth behaves like one on a full disk.
     #[cfg(target_os = "linux")]
     #[test]
     fn a_file_that_is_written_in_place_stays_whole_when_its_disk_is_full() {
@@ -153,7 +154,7 @@ mod tests {
         use std::{io::Write as _, os::fd::AsRawFd as _, path::PathBuf};
         let full = memfd_create("full", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
         let mut full = File::from(full);
-        // The system writes long texts in several parts.
+        // The kernel splits a large write into several parts.
         let old = vec![b'a'; 8 << 20];
         full.write_all(&old).expect("there is room");
         fcntl_add_seals(&full, SealFlags::GROW).expect("it can be sealed");

@@ -10,11 +10,11 @@ use consensus_core::{quantity, text};
 use net_quic::HostAddress;
 use std::{fs, net::ToSocketAddrs as _, ops::Range, path::Path, time::Duration};
 
-/// Much longer than a sync takes, and much shorter than clients wait.
+/// Far longer than a sync, and far shorter than a client's timeout.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(100);
 
 impl Config {
-    /// Reads a file and makes its paths absolute.
+    /// Reads a configuration file, and resolves its paths relative to the file.
     ///
     /// # Errors
     /// A refusal that names the file and everything that is wrong with it.
@@ -30,10 +30,10 @@ impl Config {
         )))
     }
 
-    /// Reads a file, and returns its contradictions with it.
+    /// Like [`read`](Self::read), but returns validation problems instead of failing on them.
     ///
     /// # Errors
-    /// A refusal when the file is no configuration at all.
+    /// A refusal if the file cannot be read or parsed.
     pub fn parse(file: &Path) -> anyhow::Result<(Self, Vec<String>)> {
         let text = fs::read(file)
             .map_err(anyhow::Error::new)
@@ -49,47 +49,48 @@ impl Config {
         })?;
         let mut problems = config.problems();
         problems.extend(config.problem_of_own_name(&text));
-        let folder = file.parent().unwrap_or(Path::new(""));
-        problems.extend(config.problems_of_paths(folder));
+        let directory = file.parent().unwrap_or(Path::new(""));
+        problems.extend(config.problems_of_paths(directory));
         for path in [
             &mut config.data,
             &mut config.identity.certificate,
             &mut config.identity.key,
             &mut config.identity.authority,
         ] {
-            *path = folder.join(&*path);
+            *path = directory.join(&*path);
         }
         if let Some(path) = &mut config.identity.revoked {
-            *path = folder.join(&*path);
+            *path = directory.join(&*path);
         }
         Ok((config, problems))
     }
 
-    /// The contradictions in this configuration.
+    /// Validates the settings, and returns one message per problem.
     pub(super) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if self.node == 0 {
             problems.push("node = 0: nodes are numbered from 1".to_owned());
         }
         if self.calls_open == Some(0) {
-            problems.push("calls_open = 0: the node would refuse every call".to_owned());
+            problems.push("calls_open = 0: the node would reject every call".to_owned());
         }
         if let Some(bytes) = self.log_memory.filter(|bytes| *bytes < 1 << 20) {
             problems.push(format!("log_memory = {bytes}: use at least \"1MiB\""));
         }
         if self.clients == Some(0) {
-            problems.push("clients = 0: the node would turn every client away".to_owned());
+            problems.push("clients = 0: the node would reject every client".to_owned());
         }
         let delay = self.commit_delay.map_or(Duration::ZERO, Into::into);
         if delay > COMMIT_DELAY_MAX {
             problems.push(format!(
-                "commit_delay = {delay:?}: clients would give up before; at most {COMMIT_DELAY_MAX:?}"
+                "commit_delay = {delay:?}: clients would time out; use at most {COMMIT_DELAY_MAX:?}"
             ));
         }
         problems.extend(self.problems_of_groups());
         if self.supervisor.is_some() {
             if !self.peers.is_empty() {
-                problems.push("a supervisor tells the peers, so there is no [[peer]]".to_owned());
+                problems
+                    .push("the supervisor provides the peers; remove every [[peer]]".to_owned());
             }
             return problems;
         }
@@ -97,14 +98,14 @@ impl Config {
             problems.push("[options] is for nodes that `cluster` starts; remove it".to_owned());
         }
         if self.listen.port() == 0 {
-            problems.push("listen: without a supervisor nobody would learn the port".to_owned());
+            problems.push("listen: port 0 requires a supervisor; choose a fixed port".to_owned());
         }
         let mut nodes: Vec<_> = self.peers.iter().map(|peer| peer.node).collect();
         nodes.sort_unstable();
         if let Some(twice) = nodes.windows(2).find(|pair| pair[0] == pair[1]) {
             problems.push(format!("node {} has two [[peer]] entries", twice[0]));
         }
-        // Its own address matters only when the node has to announce it.
+        // The node's own address matters only if it has to announce it.
         let others = self.peers.iter().filter(|peer| peer.node != self.node);
         problems.extend(others.filter_map(|peer| peer.host().err()));
         if self.joins == Joins::Founds && !nodes.contains(&self.node) {
@@ -118,8 +119,9 @@ impl Config {
 }
 
 impl Config {
-    /// Many machines resolve their own name to a loopback address, such as 127.0.1.1. A node that listens there reaches no other
-    /// machine, and none reaches it. `text`: the file, which has the name.
+    /// Reports a `listen` host name that resolves to a loopback address while a peer is on another
+    /// machine. Many machines resolve their own name to 127.0.1.1, which would cut the node off.
+    /// `text` is the file's content, because `self.listen` is already resolved.
     fn problem_of_own_name(&self, text: &str) -> Option<String> {
         if self.supervisor.is_some() || !self.listen.ip().is_loopback() {
             return None;
@@ -128,7 +130,7 @@ impl Config {
         let listen: HostAddress = file.get("listen")?.as_str()?.parse().ok()?;
         let name = listen.name()?;
         let others = self.others();
-        let far = others.values().find(|other| is_elsewhere(other))?;
+        let far = others.values().find(|other| is_remote(other))?;
         Some(format!(
             "listen = \"{listen}\": `{name}` is {} here, where {far} cannot reach it: write \"[::]:{}\"",
             self.listen.ip(),
@@ -136,8 +138,9 @@ impl Config {
         ))
     }
 
-    /// Without these a folder is made that is called `~`. Where there is one, it is meant.
-    fn problems_of_paths(&self, folder: &Path) -> Vec<String> {
+    /// Reports paths that start with `~`, which would otherwise create a directory named `~`.
+    /// Accepts such a path if it exists.
+    fn problems_of_paths(&self, directory: &Path) -> Vec<String> {
         let identity = &self.identity;
         let named = [
             ("data", Some(&self.data)),
@@ -151,10 +154,11 @@ impl Config {
             .filter_map(|(key, path)| Some((key, path?.display())));
         let named = named.map(|(key, path)| (key, path.to_string()));
         let unknown =
-            named.filter(|(_, path)| path.starts_with('~') && !folder.join(path).exists());
+            named.filter(|(_, path)| path.starts_with('~') && !directory.join(path).exists());
         let problem = |(key, path)| {
             format!(
-                "{key} = \"{path}\": only a shell knows `~`: write the whole path, or `./{path}` for a folder of that name"
+                "{key} = \"{path}\": `~` is not expanded: write the full path, or `./{path}` for a \
+                 directory of that name"
             )
         };
         unknown.map(problem).collect()
@@ -164,12 +168,13 @@ impl Config {
         match self.joins {
             _ if self.groups == 0 => Some("groups = 0: a node has at least one".to_owned()),
             _ if self.groups > GROUPS_MAX => Some(format!(
-                "groups = {}: keys are spread over {GROUPS_MAX} at most",
+                "groups = {}: keys can be spread over {GROUPS_MAX} at most",
                 self.groups
             )),
-            // Each replica is known by its disk instead.
+            // With several groups there is no single readmission entry; each replica is identified
+            // by its disk ID.
             Joins::Again(_) if self.groups > 1 => Some(format!(
-                "groups = {}: `joins` has no entry to name; write joins = \"new\"",
+                "groups = {}: `joins.again` requires a single group; write joins = \"new\"",
                 self.groups
             )),
             _ => None,
@@ -177,8 +182,8 @@ impl Config {
     }
 }
 
-/// Whether this machine would look for a node on another one. False where a name cannot be resolved at the moment.
-fn is_elsewhere(host: &HostAddress) -> bool {
+/// Whether `host` resolves to a non-loopback address. False if it cannot be resolved at the moment.
+fn is_remote(host: &HostAddress) -> bool {
     let found = host.to_string().to_socket_addrs();
     found.is_ok_and(|mut found| found.any(|address| !address.ip().is_loopback()))
 }
@@ -209,17 +214,19 @@ fn missing_quotes(line: &str) -> Option<String> {
     (is_quantity && has_unit).then(|| format!("; write {key} = \"{value}\""))
 }
 
-/// The way out for a setting that was added below a table, such as at the end of the file. Otherwise empty.
+/// Advice for a top-level setting that was written below a table, such as at the end of the file.
+/// Empty for other errors.
 fn misplaced(message: &str) -> String {
     let key = message.strip_prefix("unknown field `");
     let Some((key, _)) = key.and_then(|rest| rest.split_once('`')) else {
         return String::new();
     };
-    // A key that belongs at the top is refused there for another reason, such as its value.
+    // Try the key at the top level. If it belongs there, parsing fails for another reason, such as
+    // its value.
     let alone = toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
     match alone.try_into::<Config>() {
         Err(error) if !error.message().starts_with("unknown field") => {
-            format!(". `{key}` is a setting of the node: write it above `[identity]`")
+            format!(". `{key}` is a top-level setting: write it above `[identity]`")
         }
         _ => String::new(),
     }

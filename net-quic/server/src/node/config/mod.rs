@@ -23,7 +23,7 @@ use net_quic::{HostAddress, node};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-/// The file, in TOML.
+/// A node's configuration file, in TOML.
 ///
 /// ```toml
 /// algorithm = "paxos"
@@ -31,75 +31,77 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 /// listen = "10.0.0.1:4700"
 /// data = "/var/lib/consensus"
 /// durability = "fsync"                # or "memory"
-/// coordinator = "together"            # of twophase: or "apart", "replicated"
-/// shards = 4                          # of twophase: replicated shards in place of nodes take part; left out, nodes do
-/// groups = 48                         # of raft and multipaxos: replicated logs on each node; left out, one
-/// snapshot_bytes = "64MiB"            # of raft and multipaxos: commands between two snapshots
-/// election_timeout = "2s"             # of raft and multipaxos; left out, it follows the round trip
-/// clients = 4096                      # clients that may be connected at a time; left out, 1024, and 512 of one certificate
+/// coordinator = "together"            # twophase: or "apart", "replicated"
+/// shards = 4                          # twophase: use replicated shards as participants
+/// groups = 48                         # raft, multipaxos: replicated logs per node; default 1
+/// snapshot_bytes = "64MiB"            # raft, multipaxos: commands between snapshots
+/// election_timeout = "2s"             # raft, multipaxos; default: adapts to the round trip
+/// clients = 4096                      # connection limit; default 1024, 512 per certificate
 /// log_memory = "32MiB"                # of raft and multipaxos: entries of each log that stay in memory
-/// calls_open = 65536                  # calls that each group works on at most; more are refused as busy
-/// preferred_leaders = [2, 1]          # of raft and multipaxos: nodes that should lead, the best first
-/// monitor = "127.0.0.1:9464"          # metrics, readiness and liveness over HTTP; left out, there are none
-/// workers = 0                         # threads beside the disk's; 0: one a core
-/// idle_poll = "1ms"                   # poll for more after each command; left out, the node sleeps at once
-/// apply_apart = true                  # commands are carried out beside the protocol; left out, on its task
-/// commit_delay = "2ms"                # calls wait so long for others, to share their costs; left out, they do not
+/// calls_open = 65536                  # calls in flight per group; more are rejected as busy
+/// preferred_leaders = [2, 1]          # raft, multipaxos: most preferred first
+/// monitor = "127.0.0.1:9464"          # metrics and probes over HTTP; off by default
+/// workers = 0                         # threads besides the disk thread; 0: one per core
+/// idle_poll = "1ms"                   # busy-poll after each command; off by default
+/// apply_apart = true                  # apply commands on a separate task; off by default
+/// commit_delay = "2ms"                # delay calls to batch them; off by default
 /// joins = "founds"                    # or "new", or { again = 1234 }: see `--rejoin`
-/// disk = "0e5f…"                      # written by `--format`: this node's disk; see `format`
+/// disk = "0e5f…"                      # this node's disk ID, written by `--format`
 ///
 /// [identity]
 /// certificate = "node-1.pem"
 /// key = "node-1.key"                  # mode 0600
 /// authority = "ca.pem"
-/// revoked = "revoked.pem"             # may be left out
+/// revoked = "revoked.pem"             # optional
 ///
 /// [[peer]]                            # one for every node, this one included
 /// node = 1
-/// address = "10.0.0.1:4700"           # where others reach it; or a host name, "node-1.example.org:4700"
-/// disk = "0e5f…"                      # may be left out: the disk with which it founded the group
+/// address = "10.0.0.1:4700"           # or a host name: "node-1.example.org:4700"
+/// disk = "0e5f…"                      # optional: its disk ID at bootstrap
 /// ```
 ///
-/// Relative paths are relative to the folder of the file. On SIGHUP a running node reads the file again; see
-/// [`reload`](super::reload) for what it takes from it.
+/// Relative paths are resolved against the file's directory. A running node rereads the file on
+/// SIGHUP; see [`reload`](super::reload) for the settings that then take effect.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The protocol.
     pub algorithm: String,
-    /// Where the coordinator runs: `together` with node 1, else at the last node or the last three.
+    /// Where the coordinator runs: on node 1 if `together`, otherwise on the last node or the last
+    /// three.
     #[serde(default)]
     pub coordinator: Coordinator,
-    /// Replicated logs on each node. The same at every node, and for as long as the cluster exists: it decides which
-    /// log has which key.
+    /// Number of replicated logs per node. Must be the same on all nodes and never change, because
+    /// it determines the group of each key.
     #[serde(
         default = "one",
         deserialize_with = "units::count",
         skip_serializing_if = "is_one"
     )]
     pub groups: u32,
-    /// Shards of twophase, each a Raft group on all nodes; fixed as `groups` is. None: the nodes themselves take part.
+    /// Number of shards of twophase, each a Raft group on all nodes. Fixed, like `groups`. If
+    /// `None`, the nodes themselves are the participants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u16>,
-    /// The node's number, as in its certificate.
+    /// The node ID, which must match its certificate.
     pub node: u16,
-    /// Where to listen; `[::]` for every address of the machine, `0.0.0.0` for those of IPv4. With port 0 the
-    /// system chooses a port, which is useful only under a supervisor.
+    /// The listen address: `[::]` for all addresses, `0.0.0.0` for all IPv4 addresses. With port 0
+    /// the kernel chooses a port, which is useful only under a supervisor.
     #[serde(deserialize_with = "values::listen")]
     pub listen: SocketAddr,
-    /// The data folder.
+    /// The data directory.
     pub data: PathBuf,
     /// Whether an acknowledged operation is on disk.
     #[serde(default)]
     pub durability: Durability,
-    /// Bytes of commands between two snapshots of a replicated log; zero: none, and the log keeps growing.
+    /// Bytes of commands between snapshots of a replicated log. Zero disables snapshots.
     #[serde(default = "snapshot_bytes", deserialize_with = "units::size")]
     pub snapshot_bytes: u64,
-    /// The shortest election timeout of raft and multipaxos. None: the default, which grows with the round
-    /// trip to the other nodes.
+    /// The minimum election timeout of raft and multipaxos. By default it adapts to the round-trip
+    /// time to the other nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election_timeout: Option<Span>,
-    /// Calls that each group of the node works on at most. None: the default of the runtime.
+    /// Maximum number of calls in flight per group. `None` for the runtime's default.
     #[serde(
         default,
         deserialize_with = "units::some_count",
@@ -113,50 +115,53 @@ pub struct Config {
         skip_serializing_if = "Option::is_none"
     )]
     pub log_memory: Option<u64>,
-    /// Clients that may be connected at a time, whatever certificate they use. None: the defaults of the network.
+    /// Maximum number of connected clients, regardless of their certificates. `None` for the
+    /// transport's defaults.
     #[serde(
         default,
         deserialize_with = "units::some_count",
         skip_serializing_if = "Option::is_none"
     )]
     pub clients: Option<usize>,
-    /// Nodes that should lead when they can, the best first. Must be the same at every node.
+    /// Preferred leaders, most preferred first. Must be the same on all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preferred_leaders: Vec<u16>,
-    /// Where to answer `/metrics`, `/readyz` and `/livez`, without authentication.
+    /// The address on which to serve `/metrics`, `/readyz` and `/livez`, without authentication.
     #[serde(
         default,
         deserialize_with = "values::monitor",
         skip_serializing_if = "Option::is_none"
     )]
     pub monitor: Option<SocketAddr>,
-    /// Threads that serve network and protocol; the disk has its own. Zero: one per core. One thread gives a
-    /// lone client the lowest latency, because no other core has to wake; many clients need more.
+    /// Threads for network and protocol, excluding the disk thread. Zero means one per core. One
+    /// thread gives a single client the lowest latency, because no other core has to wake up; many
+    /// clients need more.
     #[serde(default)]
     pub workers: usize,
-    /// How long the node polls for more after a command before it sleeps. None: it sleeps at once.
+    /// How long the node busy-polls after a command before it sleeps. `None` disables polling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_poll: Option<Span>,
-    /// Whether commands are carried out [apart](consensus_core::runtime::Placement::Apart) from the protocol.
+    /// Whether commands are applied on a
+    /// [separate task](consensus_core::runtime::Placement::Apart).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub apply_apart: bool,
-    /// How long a call waits for those of other clients. None: it does not wait.
+    /// How long a call is delayed to batch it with those of other clients. `None` for no delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_delay: Option<Span>,
     /// The pause between two comparisons of the replicas' checksums. None: only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksum_interval: Option<Span>,
-    /// Whether it founded the group or joined later.
+    /// Whether the node is an initial member or joined later.
     #[serde(default)]
     pub joins: Joins,
-    /// The disk that was formatted for this node.
+    /// The ID of the disk that was formatted for this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
     /// Protocol options of the variant that `cluster` measures. Accepted only under a supervisor,
     /// which gives all nodes the same ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
-    /// The node's certificate and key, and the authority that it trusts.
+    /// The node's certificate and key, and the CA that it trusts.
     pub identity: IdentityFiles,
     /// Emulated links. Without this entry no link can be emulated later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -179,80 +184,81 @@ impl Config {
         builder.enable_all().build().context("starting the runtime")
     }
 
-    /// The replicated logs of a node. One alone is group 0, which clients mean who name none.
+    /// The node's groups. A single group is group 0, the default for clients.
     pub fn group_ids(&self) -> impl Iterator<Item = GroupId> + use<> {
         group_ids(self.groups)
     }
 
-    /// How this node starts once its groups have taken it in again, the last one by the entry `index`.
+    /// The value of `joins` after all groups have readmitted this node, the last one at log index
+    /// `index`.
     pub const fn readmitted(&self, index: Index) -> Joins {
         match self.groups {
             1 => Joins::Again(index.0),
-            // Each replica is known by its disk, and answers nobody before its group has added it.
+            // Each replica is identified by its disk ID, and responds to no peer until its group
+            // has added it.
             _ => Joins::New,
         }
     }
 
-    /// The problem of a node that came later and does not start, because of the nodes that its file lists. Operators'
-    /// commands may read such a file.
+    /// Reports a list of peers with which a joining node cannot start. Not part of the general
+    /// validation, because operator commands may still use such a file.
     pub fn cannot_join(&self) -> Option<String> {
         if self.joins == Joins::Founds {
             return None;
         }
         if !self.lists_others() {
             return Some(format!(
-                "node {} came later, and there is no [[peer]] for any other node: list a member of its group",
+                "node {} joined after bootstrap, and there is no [[peer]] for any other node: list \
+                 a member of its group",
                 self.node
             ));
         }
-        // A replica of several groups leaves itself out.
+        // With several groups, each replica excludes itself from the list.
         (self.joins == Joins::New && self.groups == 1 && self.is_listed()).then(|| {
             format!(
-                "joins = \"new\", and there is a [[peer]] for node {} itself: remove it, only founders are listed",
+                "joins = \"new\", and there is a [[peer]] for node {} itself: remove it; only initial members are listed",
                 self.node
             )
         })
     }
 
-    /// Whether the file or the supervisor names another node. One that came later takes those for the first members of its
-    /// group, until it has the group's log.
+    /// Whether the file or the supervisor lists another node. A joining node treats the listed
+    /// nodes as its group's initial members until it has received the log.
     pub fn lists_others(&self) -> bool {
         self.founders().iter().any(|node| node.0 != self.node)
     }
 
-    /// Whether it has leaders that are elected by a timeout.
+    /// Whether the protocol has an election timeout.
     pub fn has_election_timeout(&self) -> bool {
         self.shards.is_some() || has_election_timeout(&self.algorithm)
     }
 
-    /// Whether there is a `[[peer]]` for this node itself, as there is for every founder.
+    /// Whether there is a `[[peer]]` for this node itself, as there is for every initial member.
     pub fn is_listed(&self) -> bool {
         self.peers.iter().any(|peer| peer.node == self.node)
     }
 
-    /// The addresses of the nodes that the file lists. Founders move by their files alone: the group's log may still name
-    /// an earlier address.
+    /// The addresses of the nodes in the file. An initial member's address changes only in the
+    /// files, so the group's log may still hold an older one.
     pub fn listed(&self) -> BTreeMap<NodeId, HostAddress> {
         let hosts = self.peers.iter();
         let hosts = hosts.filter_map(|peer| Some((NodeId(peer.node), peer.host().ok()?)));
         hosts.collect()
     }
 
-    /// The problem of two nodes at one address, where only one can be reached. `can_change`: members come and go, so the other
-    /// one may have left the group, and its entry stays.
+    /// Reports two nodes with the same address. `can_change` is whether the membership can change,
+    /// in which case one `[[peer]]` may belong to a removed node.
     pub fn shared_address(&self, can_change: bool) -> Option<String> {
         let places = self.peers.iter().map(|peer| (&peer.address, peer.node));
         let mut places: Vec<_> = places.collect();
         places.sort_unstable();
         let [(address, one), (_, other)] = places.array_windows().find(|[a, b]| a.0 == b.0)?;
-        let way_out = match can_change {
-            true => {
-                ". If one of them was removed from the group, write an address there that no node has"
-            }
+        let remedy = match can_change {
+            true => ". If one of them was removed from the group, give it an unused address",
             false => "",
         };
         Some(format!(
-            "nodes {one} and {other} have the same address in their [[peer]], {address}: correct one of them{way_out}"
+            "nodes {one} and {other} have the same address in their [[peer]], {address}: correct one of them{remedy}"
         ))
     }
 
@@ -269,10 +275,11 @@ impl Config {
         self.others().into_iter().chain(own).collect()
     }
 
-    /// The address of this node for others: from its own `[[peer]]`, or else where it listens.
+    /// The address that this node advertises: that of its own `[[peer]]`, or else its listen
+    /// address.
     ///
     /// # Errors
-    /// An error message when no node can be reached there.
+    /// A message if other nodes cannot connect to that address.
     pub fn announced(&self) -> Result<HostAddress, String> {
         let own = self.peers.iter().find(|peer| peer.node == self.node);
         if let Some(own) = own {
@@ -281,13 +288,14 @@ impl Config {
         HostAddress::try_from(self.listen).map_err(|why| format!("listen: {why}"))
     }
 
-    /// Whether its groups prefer leaders that depend on who their voters are.
+    /// Whether preferred leaders are derived from each group's current voters.
     pub fn spreads_leaders(&self) -> bool {
         self.preferred_leaders.is_empty() && self.groups > 1
     }
 
-    /// The weights of [`prefer_leaders`](node::RunningNode::prefer_leaders) for a group with these voters. Where the file
-    /// prefers no node, each of several groups prefers another one, so that every node leads about as many.
+    /// The weights for [`prefer_leaders`](node::RunningNode::prefer_leaders) in a group with these
+    /// voters. If the file has no preference, groups prefer different nodes, so that all nodes lead
+    /// about as many.
     pub fn leader_weights(&self, group: GroupId, voters: &[NodeId]) -> BTreeMap<NodeId, u32> {
         if self.spreads_leaders() {
             let preferred = preferred_leader(group, voters);
@@ -297,7 +305,7 @@ impl Config {
         best_last.map(|node| NodeId(*node)).zip(1..).collect()
     }
 
-    /// Every node that the file or the supervisor names, in order.
+    /// The nodes that the file or the supervisor lists, sorted by ID.
     pub fn founders(&self) -> Vec<NodeId> {
         let mut nodes: Vec<_> = match self.supervisor {
             Some(supervisor) => (1..=supervisor.nodes).map(NodeId).collect(),
@@ -313,7 +321,7 @@ impl Config {
         self.supervisor.map_or(listed, |parent| parent.nodes)
     }
 
-    /// What survives a crash.
+    /// The durability setting in the library's terms.
     pub fn durability(&self) -> node::Durability {
         match self.durability {
             Durability::Fsync => node::Durability::fsync(&self.data),
@@ -321,7 +329,7 @@ impl Config {
         }
     }
 
-    /// The disks that the file names, this node's own among them.
+    /// The disk IDs in the file, including this node's.
     pub fn disks(&self) -> BTreeMap<NodeId, DiskId> {
         let named = |peer: &Peer| Some((NodeId(peer.node), peer.disk?.0));
         let own = self.disk.map(|disk| (NodeId(self.node), disk.0));
@@ -329,7 +337,7 @@ impl Config {
     }
 }
 
-/// The node that should lead one of several groups. None without nodes.
+/// The preferred leader of one of several groups, assigned round-robin. `None` if `nodes` is empty.
 pub fn preferred_leader(group: GroupId, nodes: &[NodeId]) -> Option<NodeId> {
     let place = group.0.saturating_sub(1) as usize;
     nodes

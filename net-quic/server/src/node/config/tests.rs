@@ -70,7 +70,7 @@ fn a_wrong_file_is_one_line_that_says_what_and_where() {
             "no clients",
             "node = 1\nlisten",
             "clients = 0\nnode = 1\nlisten",
-            "would turn every client away",
+            "would reject every client",
         ),
         (
             "a delay longer than clients wait",
@@ -88,7 +88,7 @@ fn a_wrong_file_is_one_line_that_says_what_and_where() {
             "port",
             "4700\"\ndata",
             "0\"\ndata",
-            "nobody would learn the port",
+            "port 0 requires a supervisor",
         ),
         (
             "listen",
@@ -118,13 +118,13 @@ fn a_wrong_file_is_one_line_that_says_what_and_where() {
             "a path for a shell",
             "\"data\"",
             "\"~/data\"",
-            "only a shell knows `~`: write the whole path",
+            "`~` is not expanded: write the full path",
         ),
         (
             "a file for a shell",
             "/etc/node-1.key",
             "~/node-1.key",
-            "key = \"~/node-1.key\": only a shell",
+            "key = \"~/node-1.key\": `~` is not expanded",
         ),
     ] {
         let text = GOOD.replacen(from, to, 1);
@@ -176,7 +176,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
     }
 }
 
-/// Its list would contain the way out for a setting.
+/// The advice to move a key to the top applies only to top-level settings.
 #[test]
 fn a_key_that_no_table_has_is_not_sent_elsewhere() {
     let text = GOOD.replacen("authority", "autority", 1);
@@ -248,7 +248,8 @@ fn host_names_are_taken_for_peers_and_to_listen_at() {
     assert_eq!(announced.as_deref(), Ok("localhost:4700"));
 }
 
-/// Debian has a machine take its own name for 127.0.1.1. The node started, and no other one ever reached it.
+/// Regression test: Debian resolves a machine's own name to 127.0.1.1, so the node started but was
+/// unreachable.
 #[test]
 fn a_node_does_not_listen_at_a_name_that_leads_no_other_machine_to_it() {
     let named = GOOD.replacen("127.0.0.1:4700", "localhost:4700", 1);
@@ -327,7 +328,7 @@ fn nodes_are_listed_behind_all_others() {
     assert_eq!(Config::read(&file).expect("it is good").peers[1..], peers);
 }
 
-/// A second value beside the old one would keep the node from its next start.
+/// A duplicate key would make the node's next start fail.
 #[test]
 fn a_key_is_set_however_it_was_written() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -348,7 +349,7 @@ fn a_key_is_set_however_it_was_written() {
     }
 }
 
-/// Without the disks of its peers, a node accepts a blank disk in place of one that was lost.
+/// A node that loses its peers' disk IDs accepts a blank disk in place of a lost one.
 #[test]
 fn a_key_is_set_beside_values_of_several_lines() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -380,7 +381,7 @@ joins = {{
     assert_eq!(after.joins, Joins::Again(12));
 }
 
-/// What is copied from a web page may hold a zero-width space.
+/// Text copied from a web page may contain a zero-width space.
 #[test]
 fn characters_that_no_one_sees_are_skipped_in_addresses_and_disks() {
     let text = GOOD.replace(":4700\"", ":4700\u{200b}\"");
@@ -410,7 +411,7 @@ fn what_a_cluster_writes_a_node_reads() {
     assert_eq!(read("again", &text).expect("it can be read"), config);
 }
 
-/// Nodes with host names listen at `[::]`, also on machines where IPv6 is switched off.
+/// Nodes with host names listen on `[::]`, even on machines where IPv6 is disabled.
 #[test]
 fn a_node_that_listens_everywhere_needs_no_ipv6() {
     let all = |text: &str, has_v6| {

@@ -13,12 +13,12 @@ use std::{
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, Debug)]
 #[serde(rename_all = "lowercase")]
 pub enum Joins {
-    /// As a founder.
+    /// As an initial member.
     #[default]
     Founds,
-    /// Under a number that no node had before.
+    /// Under an ID that no node had before.
     New,
-    /// Under its old number, with a new disk, by this entry of the log.
+    /// Under its old ID with a new disk, readmitted by the log entry at this index.
     Again(u64),
 }
 
@@ -32,7 +32,7 @@ impl From<Joins> for node::Joins {
     }
 }
 
-/// Paths of a certificate, its key and the authority.
+/// Paths of a certificate, its key and the CA certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct IdentityFiles {
@@ -40,9 +40,9 @@ pub struct IdentityFiles {
     pub certificate: PathBuf,
     /// PEM, readable only by its owner.
     pub key: PathBuf,
-    /// PEM; several certificates while an authority is replaced.
+    /// PEM; holds several certificates during a CA rotation.
     pub authority: PathBuf,
-    /// PEM; lists of revoked certificates, signed by the authority.
+    /// PEM; certificate revocation lists signed by the CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<PathBuf>,
 }
@@ -51,18 +51,18 @@ impl IdentityFiles {
     /// Reads the files. They may change while the node runs.
     ///
     /// # Errors
-    /// When one cannot be read or holds something else.
+    /// If a file is unreadable or invalid.
     pub fn load(&self) -> Result<Identity, NetError> {
         let identity = Identity::load(&self.certificate, &self.key, &self.authority)?;
         self.revoking(identity)
     }
 
-    /// The operator's identity in `folder`. It refuses the nodes that this node refuses.
+    /// Loads the operator's identity from `directory`, with this node's revocation lists.
     ///
     /// # Errors
     /// As [`load`](Self::load).
-    pub fn operator(&self, folder: &Path) -> Result<Identity, NetError> {
-        let files = Files::of(Role::Operator, folder);
+    pub fn operator(&self, directory: &Path) -> Result<Identity, NetError> {
+        let files = Files::of(Role::Operator, directory);
         let identity = Identity::load(&files.certificate, &files.key, &files.authority)?;
         self.revoking(identity)
     }
@@ -101,8 +101,8 @@ pub struct Link {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Supervisor {
-    /// Its process id; when it ends, so does the node. Zero on another machine: then the node ends with its
-    /// standard input.
+    /// The supervisor's process ID; the node exits when that process does. Zero if the supervisor
+    /// is on another machine: the node then exits when its standard input closes.
     pub process: u32,
     /// How many nodes it starts, numbered from 1.
     pub nodes: u16,
@@ -115,27 +115,27 @@ pub struct Supervisor {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
-    /// Its number.
+    /// The node ID.
     pub node: u16,
-    /// Where others reach it, as IP address or host name: never `0.0.0.0`, at which a node can only listen.
+    /// The IP address or host name at which other nodes reach it; never the wildcard `0.0.0.0`.
     pub address: String,
-    /// The disk with which it founded the group. A node learns it when the two first connect. Before that,
-    /// only this line keeps it from accepting a blank disk in place of the old one.
+    /// The node's disk ID at bootstrap. A peer learns it on first contact. Until then, only this
+    /// setting stops the peer from accepting a blank disk in place of the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
 }
 
 impl Peer {
     /// # Errors
-    /// An error message when no node can be reached there.
+    /// A message if the address is not one that nodes can connect to.
     pub(super) fn host(&self) -> Result<HostAddress, String> {
         let host = self.address.parse::<HostAddress>();
         host.map_err(|why| format!("[[peer]] of node {}: {why}", self.node))
     }
 }
 
-/// A socket address to listen at; a host name is resolved once, when the file is read. `[::]` takes IPv4 too, and stands
-/// for `0.0.0.0` on a machine without IPv6.
+/// Parses a listen address. A host name is resolved once, when the file is read. `[::]` includes
+/// IPv4, and becomes `0.0.0.0` on a machine without IPv6.
 pub(super) fn listen<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<SocketAddr, D::Error> {
@@ -148,19 +148,19 @@ pub(super) fn listen<'de, D: serde::Deserializer<'de>>(
     let host: HostAddress = text.parse().map_err(D::Error::custom)?;
     let found = host.to_string().to_socket_addrs();
     let found = found.map_err(|error| D::Error::custom(format!("`{host}`: {error}")))?;
-    // IPv4 first, as most files name it.
+    // Prefer IPv4, which most files use.
     let first = found.min_by_key(SocketAddr::is_ipv6);
     first.ok_or_else(|| D::Error::custom(format!("`{host}` has no address")))
 }
 
-/// The same for a key that may be left out.
+/// Like [`listen`], for an optional key.
 pub(super) fn monitor<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SocketAddr>, D::Error> {
     listen(deserializer).map(Some)
 }
 
-/// The address, or its like of IPv4 when it stands for all of a machine that has no IPv6.
+/// Replaces `[::]` with `0.0.0.0` on a machine without IPv6.
 pub(super) fn everywhere(address: SocketAddr, has_v6: impl FnOnce() -> bool) -> SocketAddr {
     match address.ip() {
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) if !has_v6() => {
@@ -170,7 +170,7 @@ pub(super) fn everywhere(address: SocketAddr, has_v6: impl FnOnce() -> bool) -> 
     }
 }
 
-/// A disk's number, as `--format` prints it.
+/// A disk ID, as `--format` prints it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(try_from = "String", into = "String")]
 pub struct Disk(pub DiskId);
@@ -180,7 +180,8 @@ impl TryFrom<String> for Disk {
 
     fn try_from(text: String) -> Result<Self, String> {
         let number = u128::from_str_radix(visible(&text).trim(), 16);
-        let number = number.map_err(|_| format!("`{text}` is no disk: `--format` prints it"))?;
+        let number =
+            number.map_err(|_| format!("`{text}` is not a disk ID as printed by `--format`"))?;
         Ok(Self(DiskId(number)))
     }
 }
@@ -192,8 +193,8 @@ impl From<Disk> for String {
 }
 
 impl Supervisor {
-    /// Whether it runs on another machine.
-    pub const fn is_far(&self) -> bool {
+    /// Whether the supervisor runs on another machine.
+    pub const fn is_remote(&self) -> bool {
         self.process == 0
     }
 }

@@ -1,4 +1,4 @@
-use super::{super::disks::DisksMet, *};
+use super::{super::disks::PeerDisks, *};
 use consensus_core::{
     GroupId,
     contract::replicated_log::{Member, Membership},
@@ -13,7 +13,7 @@ const GROUP: GroupId = GroupId(7);
 
 /// Node 3 bootstrapped the group with `DISK`, and is connected with `disk`.
 fn connected_with(disk: DiskId) -> MemberDisks {
-    let met = Arc::new(DisksMet::default());
+    let met = Arc::new(PeerDisks::default());
     met.follow(GROUP, [(THREE, DISK)].into(), |_| None);
     MemberDisks {
         group: GROUP,
@@ -119,7 +119,7 @@ fn a_node_that_has_missed_a_readmission_and_the_new_disk_reach_each_other() {
         !reaches(&added(EMPTY, 14, 13), &behind),
         "that entry may be lost"
     );
-    assert!(!behind.is_news(THREE, EMPTY), "no warning was logged");
+    assert!(!behind.should_warn(THREE, EMPTY), "no warning was logged");
     assert!(
         !reaches(&added(EMPTY, 5, 5), &behind),
         "it is the earlier disk"
@@ -151,7 +151,7 @@ fn a_joining_replica_of_the_first_group_waits_until_the_hello_says_so() {
 #[test]
 fn each_disk_that_a_node_has_lost_is_warned_about_once() {
     let replica = first(UNNAMED, DISK);
-    let news = [DISK, DISK, OTHER, OTHER].map(|disk| replica.is_news(THREE, disk));
+    let news = [DISK, DISK, OTHER, OTHER].map(|disk| replica.should_warn(THREE, disk));
     assert_eq!(news, [true, false, true, false]);
-    assert!(replica.is_news(NodeId(2), OTHER));
+    assert!(replica.should_warn(NodeId(2), OTHER));
 }

@@ -8,9 +8,9 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = endpoint(&authority, 1, Limits::default());
     let dir = std::env::temp_dir().join(format!("transfers-ended-{}", std::process::id()));
-    let folder = |group: GroupId| dir.join(group.0.to_string());
+    let directory = |group: GroupId| dir.join(group.0.to_string());
     let keep = |group, chunk: Box<dyn FnOnce() -> Bytes + Send>| {
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &folder(group), CLUSTER);
+        let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory(group), CLUSTER);
         let transfers = endpoint.transfers(group, store.unwrap(), SnapshotReports::default());
         let chunks = Chunks::new(std::iter::once_with(chunk));
         Keeper(Arc::clone(&transfers)).keep(manifest(), chunks);
@@ -18,7 +18,7 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
     };
     let (begun, mut begins) = mpsc::unbounded_channel();
     let (mut writing, mut released) = (Vec::new(), Vec::new());
-    for group in 1..=SNAPSHOTS_AT_ONCE {
+    for group in 1..=CONCURRENT_SNAPSHOTS_MAX {
         let (begun, (release, waits)) = (begun.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
             begun.send(()).unwrap();
@@ -48,9 +48,9 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
     // A backup that is waiting for this snapshot is notified of the failure.
     keeps.changed().await.unwrap();
     assert!(keeps.borrow().is_some());
-    assert_eq!(names(&folder(five)), [""; 0]);
+    assert_eq!(names(&directory(five)), [""; 0]);
     written.await.unwrap();
-    assert_eq!(names(&folder(one)), [""; 0], "it was being written");
+    assert_eq!(names(&directory(one)), [""; 0], "it was being written");
     for transfers in writing {
         blocking(move || transfers.wait_until_written()).await;
     }
@@ -62,7 +62,7 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
 async fn hanging(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender<()>> {
     let (begun, mut begins) = mpsc::unbounded_channel();
     let mut held = Vec::new();
-    for group in 1..=SNAPSHOTS_AT_ONCE as u32 {
+    for group in 1..=CONCURRENT_SNAPSHOTS_MAX as u32 {
         let (begun, (release, waits)) = (begun.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
             begun.send(()).unwrap();
@@ -91,7 +91,7 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
         let chunks = Chunks::new(std::iter::once(Bytes::from_static(b"state")));
         Keeper(Arc::clone(&other)).keep(manifest(), chunks);
         if have_ended {
-            (1..=SNAPSHOTS_AT_ONCE as u32).for_each(|group| endpoint.forget(GroupId(group)));
+            (1..=CONCURRENT_SNAPSHOTS_MAX as u32).for_each(|group| endpoint.forget(GroupId(group)));
         } else {
             tokio::time::pause();
             tokio::time::advance(keeper::COPIED_WITHIN).await;

@@ -1,18 +1,20 @@
 //! Settings that must be the same on every node: quorum sizes and α. Heartbeats compare them.
 //!
-//! Quorums of two nodes with different sizes need not intersect, and a leader would miss what another one has acknowledged.
-//! So every heartbeat carries its sender's settings, in bits of the round that no count reaches. A node neither answers one
-//! with other settings, nor follows its sender. As a leader needs more than half of the nodes for one of the phases, a
-//! single node with other settings never leads, and never becomes ready.
+//! Quorums of different sizes need not intersect, so a leader could miss a value that another has
+//! acknowledged. Every heartbeat therefore carries its sender's settings in the unused high bits of
+//! the round number. If they differ, the receiver neither responds nor follows the sender. A leader
+//! needs more than half of the nodes in one of the phases, so a single misconfigured node never
+//! leads and never becomes ready.
 //!
-//! | heartbeat of | at a node of the first release | at this one |
+//! | sender | receiver runs the first release | receiver runs this release |
 //! |---|---|---|
-//! | the first release | answered | answered: it carries no settings |
-//! | this one | answered: they count as a part of the round | answered if the settings agree |
+//! | first release | responds | responds: the heartbeat has no settings |
+//! | this release | responds: the settings count as part of the round | responds if the settings match |
 //!
-//! Both nodes name each other in the warning that their drivers show.
+//! Each of the two nodes names the other in the warning that its driver shows.
 //!
-//! Settings that are changed on one node after another are not noticed: the nodes that have the new ones agree.
+//! This check does not detect a rolling change, because the nodes with the new settings agree with
+//! each other.
 
 use crate::{config::Options, group::quorums_of, message::Message, node::MultiPaxos};
 use alloc::{
@@ -23,19 +25,19 @@ use alloc::{
 use consensus_core::NodeId;
 
 /// The two highest bits belong to [`consensus_core::rest`].
-const ARE_KNOWN: u64 = 1 << 61;
+const HAS_SETTINGS: u64 = 1 << 61;
 const PHASE1: u32 = 54;
 const PHASE2: u32 = 47;
 const ALPHA: u32 = 40;
-/// No group has as many members.
+/// Mask of a seven-bit field. No group has this many members.
 const SIZE_MAX: u64 = (1 << 7) - 1;
 
-/// The number of a round, without marks and settings.
+/// The round number without flags and settings.
 pub(crate) const fn number(round: u64) -> u64 {
     round & ((1 << ALPHA) - 1)
 }
 
-/// A quorum size in a round; zero where the operator has chosen none.
+/// Extracts a quorum size from a round. Zero encodes the default, a majority.
 const fn size_in(round: u64, place: u32) -> Option<usize> {
     match round >> place & SIZE_MAX {
         0 => None,
@@ -43,32 +45,33 @@ const fn size_in(round: u64, place: u32) -> Option<usize> {
     }
 }
 
-/// Seven bits that differ between most values of α.
+/// Extracts the seven-bit hash of α from a round.
 const fn alpha_in(round: u64) -> u64 {
     round >> ALPHA & SIZE_MAX
 }
 
 impl Options {
-    /// `round` with the settings of this node.
+    /// Encodes this node's settings into `round`.
     fn marked(&self, round: u64) -> u64 {
         let size = |size: Option<usize>| size.map_or(0, |size| size as u64 & SIZE_MAX);
         let alpha = self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7);
         let sizes = size(self.phase1) << PHASE1 | size(self.phase2) << PHASE2;
-        round | ARE_KNOWN | sizes | alpha << ALPHA
+        round | HAS_SETTINGS | sizes | alpha << ALPHA
     }
 }
 
 impl MultiPaxos {
-    /// A heartbeat of this node.
+    /// Builds a heartbeat that carries this node's settings.
     pub(crate) fn heartbeat(&self, round: u64) -> Message {
         let round = self.config.options.marked(round);
         Message::Heartbeat { round }
     }
 
-    /// Whether the sender of a heartbeat has this node's settings, as far as it says so.
+    /// Records and returns whether the sender's settings match this node's. A heartbeat without
+    /// settings matches.
     pub(crate) fn compare_settings(&mut self, from: NodeId, round: u64) -> bool {
-        let agrees = round & ARE_KNOWN == 0 || self.has_settings_of(round);
-        let others = &mut self.pulse.others;
+        let agrees = round & HAS_SETTINGS == 0 || self.has_settings_of(round);
+        let others = &mut self.heartbeats.others;
         if agrees {
             others.remove(&from);
         } else {
@@ -84,7 +87,7 @@ impl MultiPaxos {
         }
         let theirs = (size_in(round, PHASE1), size_in(round, PHASE2));
         let ours = (options.phase1, options.phase2);
-        // A majority may be the default at one node, and named at another.
+        // One node may configure a majority explicitly while the other uses the default.
         ours == theirs
             || self.group.active().iter().all(|c| {
                 let theirs = quorums_of(c.quorums.members().clone(), theirs);
@@ -92,25 +95,25 @@ impl MultiPaxos {
             })
     }
 
-    /// A sentence for the operator if other members have other settings.
+    /// A warning for the operator if any member has different settings.
     pub(crate) fn settings_differ(&self) -> Option<String> {
-        let others = self.pulse.others.iter();
-        let others = others.filter(|node| self.pulse.knows(**node));
+        let others = self.heartbeats.others.iter();
+        let others = others.filter(|node| self.heartbeats.knows(**node));
         let others: Vec<_> = others.map(ToString::to_string).collect();
         (!others.is_empty()).then(|| {
             format!(
                 "`phase1`, `phase2` or `alpha` differs between this node and node {}, so neither follows the other: set them as \
-                 on most nodes, and start again the node that had others",
+                 on most nodes, and restart the node that differed",
                 others.join(", ")
             )
         })
     }
 
-    /// Whether `message` would have this node follow one that is known to have other settings.
+    /// Whether `message` asks this node to follow a peer whose settings are known to differ.
     #[inline]
-    pub(crate) fn is_astray(&self, from: NodeId, message: &Message) -> bool {
-        !self.pulse.others.is_empty()
-            && self.pulse.others.contains(&from)
+    pub(crate) fn is_from_mismatched_peer(&self, from: NodeId, message: &Message) -> bool {
+        !self.heartbeats.others.is_empty()
+            && self.heartbeats.others.contains(&from)
             && (message.led_by().is_some() || matches!(message, Message::Prepare { .. }))
     }
 }

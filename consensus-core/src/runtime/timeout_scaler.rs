@@ -23,7 +23,7 @@
 //!
 //! Timeouts that an operator changes at run time are applied here too; see [`super::timeouts`].
 
-use super::{awake::Among, timeouts::Pace};
+use super::{awake::AwakeRegistration, timeouts::ConfiguredTimeouts};
 use crate::{Members, NodeId, Time, Timeouts, service::Group};
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -35,7 +35,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const WINDOW: Duration = Duration::from_millis(500);
 /// The longest round trip to which timeouts adapt. An unbounded queue must not delay the failover
 /// from a dead leader forever.
-pub(super) const FOLLOWED_MAX: Duration = Duration::from_secs(2);
+pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// How long the last sync times stay valid. An idle node has no newer ones, and its disk may have
 /// recovered.
 const SYNC_SAMPLE_TTL: Duration = Duration::from_secs(60);
@@ -112,7 +112,7 @@ impl core::fmt::Display for TooShort {
         }
         f.write_str(": ")?;
         if timeouts.are_stretched() {
-            write!(f, "it follows no further than {FOLLOWED_MAX:?}; ")?;
+            write!(f, "it adapts only up to {ROUND_TRIP_MAX:?}; ")?;
         }
         write!(f, "set it to {needed:?} or more")
     }
@@ -120,13 +120,13 @@ impl core::fmt::Display for TooShort {
 
 /// The factors by which one node scales its protocol's timer delays.
 #[derive(Debug)]
-pub(super) struct Stretch {
+pub(super) struct TimeoutScaler {
     /// `None` if the protocol's timeouts must not be adjusted.
-    pace: Option<Pace>,
+    pace: Option<ConfiguredTimeouts>,
     founders: Members,
     group: watch::Receiver<Option<Arc<Group>>>,
     /// `None` if the group is the only one on its node, or is not a replicated log.
-    pub(super) among: Option<Among>,
+    pub(super) among: Option<AwakeRegistration>,
     paths: Vec<Path>,
     due: Time,
     factor: f64,
@@ -143,9 +143,9 @@ pub(super) struct Stretch {
     warned: bool,
 }
 
-impl Stretch {
+impl TimeoutScaler {
     pub(super) const fn new(
-        pace: Option<Pace>,
+        pace: Option<ConfiguredTimeouts>,
         founders: Members,
         group: watch::Receiver<Option<Arc<Group>>>,
     ) -> Self {
@@ -209,7 +209,7 @@ impl Stretch {
         let among = self.among.as_mut();
         let queue = among.map_or(Duration::ZERO, |among| among.queue(now));
         let factor =
-            |round_trip: Duration| timeouts.stretch((round_trip + queue).min(FOLLOWED_MAX));
+            |round_trip: Duration| timeouts.stretch((round_trip + queue).min(ROUND_TRIP_MAX));
         self.factor = factor(self.round_trip);
         // Raise the period gradually, because the other members may notice the load later. A group
         // that one request has woken must also quiesce again soon, or the many awake groups would
@@ -233,10 +233,10 @@ impl Stretch {
             _ => Duration::ZERO,
         };
         let answered_within = round_trip + writes.saturating_sub(room);
-        self.round_trip = answered_within.min(FOLLOWED_MAX);
+        self.round_trip = answered_within.min(ROUND_TRIP_MAX);
         self.factor = factor(self.round_trip);
         let tolerated = match timeouts.are_stretched() {
-            true => timeouts.round_trip_max().max(FOLLOWED_MAX),
+            true => timeouts.round_trip_max().max(ROUND_TRIP_MAX),
             false => timeouts.round_trip_max(),
         };
         if answered_within <= tolerated {
@@ -268,7 +268,7 @@ impl Stretch {
     }
 
     /// The longest round trip to a voter, including the excess of slow disks and capped at
-    /// [`FOLLOWED_MAX`]. Zero if none has been measured.
+    /// [`ROUND_TRIP_MAX`]. Zero if none has been measured.
     pub(super) const fn round_trip(&self) -> Duration {
         self.round_trip
     }
@@ -276,7 +276,7 @@ impl Stretch {
     /// Scales a timeout by the operator's setting and the measured round trip.
     #[inline]
     pub(super) fn of(&self, wait: Duration) -> Duration {
-        let pace = self.pace.as_ref().map_or(1.0, Pace::waits);
+        let pace = self.pace.as_ref().map_or(1.0, ConfiguredTimeouts::waits);
         times(wait, pace * self.factor)
     }
 
@@ -284,7 +284,7 @@ impl Stretch {
     /// protocol's own value only if many groups are awake.
     #[inline]
     pub(super) fn of_period(&self, period: Duration) -> Duration {
-        let pace = self.pace.as_ref().map_or(1.0, Pace::periods);
+        let pace = self.pace.as_ref().map_or(1.0, ConfiguredTimeouts::periods);
         times(period, pace * self.period_factor)
     }
 }
@@ -311,15 +311,20 @@ mod tests {
     const ELECTION: Timeouts = Timeouts::fixed("election_timeout", ms(150), ms(50));
     const NEAR: (NodeId, Duration) = (NodeId(2), ms(1));
 
-    fn stretch(timeouts: Timeouts) -> Stretch {
+    fn stretch(timeouts: Timeouts) -> TimeoutScaler {
         let founders = Members::new([1, 2, 3].map(NodeId)).expect("three members");
-        let pace = Pace::new(timeouts, watch::channel(timeouts).1);
-        Stretch::new(Some(pace), founders, watch::channel(None).1)
+        let pace = ConfiguredTimeouts::new(timeouts, watch::channel(timeouts).1);
+        TimeoutScaler::new(Some(pace), founders, watch::channel(None).1)
     }
 
     /// Samples a round trip of `far` to node 3 for `span`, at a node's usual interval. Returns the
     /// warnings.
-    fn pass(stretch: &mut Stretch, now: &mut Time, span: Duration, far: Duration) -> Vec<TooShort> {
+    fn pass(
+        stretch: &mut TimeoutScaler,
+        now: &mut Time,
+        span: Duration,
+        far: Duration,
+    ) -> Vec<TooShort> {
         let end = *now + span;
         let mut told = Vec::new();
         while *now < end {
@@ -432,7 +437,7 @@ mod tests {
     /// Without this, 10,000 groups that started together took a minute to elect their leaders.
     #[test]
     fn many_groups_that_are_awake_stretch_default_timeouts_and_heartbeats() {
-        let waits = |stretch: &Stretch| (stretch.of(ms(150)), stretch.of_period(ms(50)));
+        let waits = |stretch: &TimeoutScaler| (stretch.of(ms(150)), stretch.of_period(ms(50)));
         let usual = (ms(150), ms(50));
         for (timeouts, crowded) in [
             (ELECTION.stretched_when(true), (ms(3_000), ms(1_000))),

@@ -21,12 +21,12 @@ const PART_OVERHEAD: usize = 32;
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// The responses of one connection.
-pub(crate) struct Answers {
+pub(crate) struct ResponseWriter {
     stream: SendStream,
     queue: ResponseQueue,
 }
 
-impl Answers {
+impl ResponseWriter {
     pub(crate) fn new(stream: SendStream, frame_bytes_max: u32, takes_parts: bool) -> Self {
         Self {
             stream,
@@ -116,7 +116,8 @@ impl ResponseQueue {
             // The call was executed, so a rejection would be wrong, and an oversized frame would
             // close the connection.
             tracing::warn!(
-                "a response of {length} bytes is longer than an old client takes ({}): it is told `unknown`",
+                "a response of {length} bytes exceeds an old client's frame limit ({}): \
+                 responding `unknown` instead",
                 self.frame_bytes_max
             );
             self.add(&ClientResponse::Unknown { id });
@@ -186,7 +187,7 @@ impl Parts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::frame::Cutter;
+    use crate::transport::frame::FrameSplitter;
 
     const FRAME: usize = 8 << 20;
 
@@ -202,10 +203,10 @@ mod tests {
         let (mut seen, mut parts) = (Vec::new(), Parts::default());
         while !queue.is_empty() {
             queue.refill();
-            let mut cutter = Cutter::new(frame_bytes_max as u32);
-            cutter.add(Bytes::copy_from_slice(&queue.bytes[queue.written..]));
+            let mut splitter = FrameSplitter::new(frame_bytes_max as u32);
+            splitter.add(Bytes::copy_from_slice(&queue.bytes[queue.written..]));
             queue.written = queue.bytes.len();
-            while let Some(frame) = cutter.next().unwrap() {
+            while let Some(frame) = splitter.next().unwrap() {
                 match ClientResponse::decode(frame).unwrap() {
                     ClientResponse::Part { id, left, bytes } => {
                         seen.extend(parts.add(id, left, &bytes).unwrap());

@@ -1,13 +1,14 @@
-//! An endpoint for callers that must not keep it alive. Once it is gone they find nothing, and what they report is dropped.
+//! Closures that access an endpoint without keeping it alive. Once it is gone, they return empty
+//! results and drop reports.
 
 use super::Endpoint;
 use consensus_core::{DiskId, GroupId, NodeId, admission::Claim};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 impl Endpoint {
-    /// The nodes that have to be reached.
+    /// Returns the nodes to which a connection is maintained.
     #[cfg(feature = "monitor")]
-    pub(crate) fn members_later(&self) -> impl Fn() -> Vec<NodeId> + Send + Sync + use<> {
+    pub(crate) fn weak_members(&self) -> impl Fn() -> Vec<NodeId> + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
         move || {
             shared
@@ -16,8 +17,8 @@ impl Endpoint {
         }
     }
 
-    /// The nodes that are connected, and when the certificate expires.
-    pub(crate) fn look_later(&self) -> impl Fn() -> (Vec<NodeId>, Duration) + Send + Sync + use<> {
+    /// Returns the connected nodes and the certificate's remaining validity.
+    pub(crate) fn weak_status(&self) -> impl Fn() -> (Vec<NodeId>, Duration) + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
         move || {
             shared.upgrade().map_or_else(Default::default, |shared| {
@@ -27,7 +28,7 @@ impl Endpoint {
     }
 
     /// As [`round_trips`](Self::round_trips).
-    pub(crate) fn round_trips_later(
+    pub(crate) fn weak_round_trips(
         &self,
     ) -> impl Fn() -> BTreeMap<NodeId, Duration> + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
@@ -37,8 +38,8 @@ impl Endpoint {
         }
     }
 
-    /// Reports a node as lost to one group, or to all but `except`.
-    pub(crate) fn lose_later(
+    /// Reports a node as unreachable to one group, or to all groups but `except`.
+    pub(crate) fn weak_report_unreachable(
         &self,
         except: GroupId,
     ) -> impl Fn(NodeId, Option<GroupId>) + Send + Sync + use<> {
@@ -55,8 +56,11 @@ impl Endpoint {
         }
     }
 
-    /// The same for one group.
-    pub(crate) fn lose_replica_later(&self, group: GroupId) -> Box<dyn Fn(NodeId) + Send + Sync> {
+    /// Reports a node as unreachable to `group`.
+    pub(crate) fn weak_report_replica_lost(
+        &self,
+        group: GroupId,
+    ) -> Box<dyn Fn(NodeId) + Send + Sync> {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node| {
             if let Some(shared) = shared.upgrade() {
@@ -65,24 +69,24 @@ impl Endpoint {
         })
     }
 
-    /// The disk with which a node is connected.
-    pub(crate) fn disks_later(
+    /// Returns the disk with which a node was last connected.
+    pub(crate) fn weak_last_disks(
         &self,
     ) -> Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync + 'static> {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node| shared.upgrade()?.peer_table.find(node)?.disk())
     }
 
-    /// What a node has claimed about its disk in the first group.
-    pub(crate) fn claims_later(
+    /// Returns a node's last claim for group 0.
+    pub(crate) fn weak_claims(
         &self,
     ) -> Box<dyn Fn(NodeId) -> Option<Claim> + Send + Sync + 'static> {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node| shared.upgrade()?.peer_table.find(node)?.claim())
     }
 
-    /// As [`disks_later`](Self::disks_later), of nodes that are connected now.
-    pub(crate) fn connected_later(
+    /// Like [`weak_last_disks`](Self::weak_last_disks), but only for nodes that are connected now.
+    pub(crate) fn weak_connected_disks(
         &self,
     ) -> Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync + 'static> {
         let shared = Arc::downgrade(&self.shared);

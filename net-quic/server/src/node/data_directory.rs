@@ -1,10 +1,10 @@
-//! The data folder that a node finds: whose it is, on which disk, and what an operator can do about a wrong one.
+//! Checks a node's data directory against its configuration, and words the remedies for a mismatch.
 
 use super::{
     config::{Config, Joins},
     format::keeps_data,
     rejoin::joins,
-    renewal::{behind_links, lock, names_aside},
+    renewal::{archive_names, lock, resolve_symlinks},
 };
 use crate::exit_status::{one_line, refusal, refused};
 use consensus_core::{
@@ -17,19 +17,21 @@ use consensus_core::{
 use net_quic::node;
 use std::path::{Path, PathBuf};
 
-/// How errors of the log and of the start name `--rejoin`.
-const REJOINING: [&str; 2] = [
+/// The phrases with which WAL and startup errors recommend `--rejoin`.
+const REJOIN_ADVICE: [&str; 3] = [
+    ", or have the group readmit the node",
     ", or let the node rejoin as a new one",
     ", or have the group take the node in again",
 ];
 
-/// Writes the disks that the configuration names into the node's data folder, so that the node accepts no others for
-/// its founders.
+/// Records the configured disk IDs in the data directory, so that the node accepts no other disks
+/// for the initial members.
 ///
-/// A folder that belongs to another node, or is in use, stays as it is: the start that follows names the reason.
+/// A directory that is in use or belongs to another node is left unchanged. The start that follows
+/// reports it.
 ///
 /// # Errors
-/// A refusal when it is not the disk with which the node founded its group, is gone, or cannot be written.
+/// A refusal if the disk is missing, cannot be written, or is not the node's disk at bootstrap.
 pub(super) fn name_disks(
     file: &Path,
     config: &Config,
@@ -42,7 +44,7 @@ pub(super) fn name_disks(
     }
     let disk = match (wal::whose(&config.data), config.disk) {
         (Ok((found, disk)), _) if found == who => disk,
-        // The start itself would say how to format a new node's disk.
+        // The start itself would advise formatting, which is right only for a new node.
         (Err(wal::OpenError::NotFormatted { .. }), Some(lost)) => {
             return Err(refusal(lost_disk(file, config, lost.0, can_rejoin)));
         }
@@ -58,7 +60,7 @@ pub(super) fn name_disks(
     Ok(())
 }
 
-/// The problem of a founder that finds another disk than the one that its file names.
+/// Reports an initial member whose disk ID differs from the one in its configuration.
 pub(super) fn other_disk(config: &Config, found: DiskId, can_rejoin: bool) -> Option<String> {
     let founding = *config.disks().get(&NodeId(config.node))?;
     (config.joins == Joins::Founds && founding != found).then(|| {
@@ -67,25 +69,26 @@ pub(super) fn other_disk(config: &Config, found: DiskId, can_rejoin: bool) -> Op
                 "node {} founded its group with disk {founding}, and {} is disk {found}: {}",
                 config.node,
                 config.data.display(),
-                way_back(config, founding, can_rejoin)
+                remedy(config, founding, can_rejoin)
             )
         };
         older_file(config).unwrap_or_else(founds)
     })
 }
 
-/// Instructions for an operator whose file is older than the last `--rejoin` of its node: it calls the node a founder. None
-/// unless the data folder itself shows that the node was readmitted with this disk: any other disk has forgotten promises, and
-/// must not start as one that was.
+/// Instructions for a configuration that predates the node's last `--rejoin`, and so still
+/// describes it as an initial member. `None` unless the data directory itself shows that this disk
+/// went through `--rejoin`: any other disk has lost the node's promises, and must not start as if
+/// it had been readmitted.
 pub(super) fn older_file(config: &Config) -> Option<String> {
     let own = NodeId(config.node);
     let founders = |group: GroupId| {
-        let folder = match group {
+        let directory = match group {
             GroupId(0) => config.data.clone(),
             GroupId(number) => config.data.join("groups").join(number.to_string()),
         };
-        match Founding::read(&RealFileSystem, &folder).ok()??.founders {
-            // A node that came later is none of the founders that it keeps.
+        match Founding::read(&RealFileSystem, &directory).ok()??.founders {
+            // A node that joined later is not among the initial members that it stores.
             Founders::Nodes(founders) if !founders.contains(&own) => Some(founders),
             _ => None,
         }
@@ -95,9 +98,9 @@ pub(super) fn older_file(config: &Config) -> Option<String> {
     }
     let founders = config.group_ids().find_map(founders)?;
     let (_, disk) = wal::whose(&config.data).ok()?;
-    // The node finds in its log which entry has readmitted it.
+    // Any index will do: the node finds the entry that readmitted it in its log.
     let joins = joins(config.readmitted(Index(1)));
-    // `--rejoin` has added them for a node that had founded its group alone.
+    // `--rejoin` adds these peers for a node that was its group's only initial member.
     let listed = config.founders();
     let unlisted = founders.iter().filter(|node| !listed.contains(node));
     let unlisted: Vec<_> = unlisted.map(|node| format!("node {node}")).collect();
@@ -109,60 +112,62 @@ pub(super) fn older_file(config: &Config) -> Option<String> {
         ),
     };
     Some(format!(
-        "the configuration of node {} is older than its last `--rejoin`, since which {} is disk {disk}: write \
-         `joins = {joins}` and `disk = \"{disk}\"` at its top, in place of older such lines{peers}",
+        "the configuration of node {} is older than its last `--rejoin`, which formatted {} as \
+         disk {disk}: write `joins = {joins}` and `disk = \"{disk}\"` at the top of the file, \
+         replacing any existing values{peers}",
         config.node,
         config.data.display()
     ))
 }
 
-/// Instructions for an operator whose data folder is gone.
+/// Instructions for an operator whose data directory is gone.
 pub(super) fn lost_disk(file: &Path, config: &Config, lost: DiskId, can_rejoin: bool) -> String {
     format!(
-        "node {} had disk {lost}, and {} is empty: a blank disk has forgotten what the node had promised, so it must \
-         not vote. To go on, {}. If the whole group begins anew, remove the line `disk` from {}",
+        "node {} had disk {lost}, and {} is empty: a blank disk has forgotten the node's promises, \
+         so it must not vote. To recover, {}. If you are recreating the whole group, remove the \
+         line `disk` from {}",
         config.node,
         config.data.display(),
-        way_back(config, lost, can_rejoin),
+        remedy(config, lost, can_rejoin),
         file.display()
     )
 }
 
-/// What is left to do when the disk `lost` is not in its place.
-fn way_back(config: &Config, lost: DiskId, can_rejoin: bool) -> String {
-    let data = behind_links(&config.data).unwrap_or_else(|_| config.data.clone());
-    let is_lost = |folder: &PathBuf| wal::whose(folder).is_ok_and(|(_, disk)| disk == lost);
-    let folder = moved_aside(&data).find(is_lost);
-    let folder = folder.map_or_else(
-        || "the old folder".to_owned(),
-        |folder| folder.display().to_string(),
+/// The remedies for the missing disk `lost`.
+fn remedy(config: &Config, lost: DiskId, can_rejoin: bool) -> String {
+    let data = resolve_symlinks(&config.data).unwrap_or_else(|_| config.data.clone());
+    let is_lost = |directory: &PathBuf| wal::whose(directory).is_ok_and(|(_, disk)| disk == lost);
+    let directory = moved_aside(&data).find(is_lost);
+    let directory = directory.map_or_else(
+        || "the old data directory".to_owned(),
+        |directory| directory.display().to_string(),
     );
     match can_rejoin {
         true => {
-            format!("put {folder} back, or have the group take the node in again with `--rejoin`")
+            format!("restore {directory}, or have the group readmit the node with `--rejoin`")
         }
-        false => format!("put {folder} back, or {}", newest_copy(&config.algorithm)),
+        false => format!("restore {directory}, or {}", newest_copy(&config.algorithm)),
     }
 }
 
-/// The other way for a node whose group has fixed members.
+/// The alternative remedy if the membership is fixed.
 pub(super) fn newest_copy(algorithm: &str) -> String {
     format!(
-        "a copy of its files as they were when the node last ran: a group of {algorithm} has fixed members and takes no \
-         node in again"
+        "a copy of its files as they were when the node last ran: a group of {algorithm} has fixed \
+         members and cannot readmit a node"
     )
 }
 
-/// Folders that `--rejoin` has moved out of the way of `data`, the first one first.
+/// The directories to which `--rejoin` has renamed `data`, oldest first.
 pub(super) fn moved_aside(data: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    names_aside(data).take_while(|folder| folder.exists())
+    archive_names(data).take_while(|directory| directory.exists())
 }
 
-/// An error without the advice to let the node rejoin, where its group cannot do that.
+/// Removes the advice to rejoin from an error if the group cannot readmit nodes.
 pub(crate) fn advice(error: String, can_rejoin: bool) -> String {
     if can_rejoin {
         return error;
     }
     let without = |error: String, advice: &&str| error.replace(advice, "");
-    REJOINING.iter().fold(error, without)
+    REJOIN_ADVICE.iter().fold(error, without)
 }

@@ -35,12 +35,12 @@ impl MultiPaxos {
     pub const fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.rest.is_resting(),
-            _ => self.rests.is_some(),
+            _ => self.quiesced_round.is_some(),
         }
     }
 
     /// Wakes this node for a request from its application.
-    pub(crate) fn stir_by_request(&mut self, request: &Request, effects: &mut Effects<Self>) {
+    pub(crate) fn unquiesce_on_request(&mut self, request: &Request, effects: &mut Effects<Self>) {
         if !rest::wakes(request) {
             return;
         }
@@ -60,8 +60,8 @@ impl MultiPaxos {
     }
 
     /// Wakes this node for an incoming message. Heartbeat responses and the current leader's read
-    /// and lease confirmations wake nobody, and heartbeats do not wake a follower here.
-    pub(crate) fn stir_by_message(&mut self, message: &Message, effects: &mut Effects<Self>) {
+    /// and lease confirmations wake no node, and heartbeats do not wake a follower here.
+    pub(crate) fn unquiesce_on_message(&mut self, message: &Message, effects: &mut Effects<Self>) {
         let promised = self.promised;
         match &mut self.role {
             Role::Leader(_) => match message {
@@ -90,11 +90,11 @@ impl MultiPaxos {
             return;
         }
         if matches!(self.role, Role::Leader(_)) {
-            self.pulse.lose(lost);
+            self.heartbeats.lose(lost);
             if !self.reaches_quorums() {
                 self.wake_leader(effects);
-            } else if self.pulse.knows(lost) {
-                let round = rest::offer(self.pulse.round);
+            } else if self.heartbeats.knows(lost) {
+                let round = rest::offer(self.heartbeats.round);
                 effects.send(lost, self.heartbeat(round));
             }
         } else if self.leader.node == lost {
@@ -106,7 +106,7 @@ impl MultiPaxos {
 /// The leader's side.
 impl MultiPaxos {
     /// Whether the group may quiesce without this acceptor.
-    fn is_away(&self, window: &Window) -> bool {
+    fn is_unresponsive(&self, window: &Window) -> bool {
         self.group.is_voter(window.peer) && !self.hears(window.peer)
     }
 
@@ -117,12 +117,12 @@ impl MultiPaxos {
         };
         let mut windows = leader.windows.iter();
         leader.is_idle(self.chosen)
-            && windows.all(|window| window.is_idle(self.chosen) || self.is_away(window))
+            && windows.all(|window| window.is_idle(self.chosen) || self.is_unresponsive(window))
     }
 
     /// Called at the start of a heartbeat round. Returns whether its heartbeats offer to quiesce.
-    pub(crate) fn offers_rest(&mut self, round: u64) -> bool {
-        let Some(after) = self.rest_after.filter(|_| self.config.options.elections) else {
+    pub(crate) fn offers_quiescence(&mut self, round: u64) -> bool {
+        let Some(after) = self.quiesce_after.filter(|_| self.config.options.elections) else {
             return false;
         };
         let is_idle = !self.group.is_changing() && self.sending.is_empty() && self.is_idle();
@@ -136,15 +136,17 @@ impl MultiPaxos {
 
     /// Quiesces if all followers have accepted or are away, and the leader and those that accepted
     /// form quorums. Called after a heartbeat response, and also when there are no followers.
-    pub(crate) fn rest_if_all_accept(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn quiesce_if_all_accept(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &self.role else {
             return;
         };
         let (rest, windows) = (leader.rest, &leader.windows);
-        let accepts = |window: &Window| rest.counts(window.accepted_rest);
+        let accepts = |window: &Window| rest.counts(window.accepted_quiesce_round);
         let has_accepted = |node| windows.iter().any(|w| w.peer == node && accepts(w));
         let mut active = self.group.active().iter();
-        let is_agreed = windows.iter().all(|w| accepts(w) || self.is_away(w))
+        let is_agreed = windows
+            .iter()
+            .all(|w| accepts(w) || self.is_unresponsive(w))
             && active
                 .all(|it| it.can_decide(|node| node == self.config.node || has_accepted(node)));
         if rest.is_resting() || !is_agreed || !self.is_idle() {
@@ -152,7 +154,7 @@ impl MultiPaxos {
         }
         // While quiesced, a node counts as reachable if it accepted and has not been reported
         // unreachable.
-        self.pulse.hear_only(has_accepted);
+        self.heartbeats.set_reachable(has_accepted);
         if let Role::Leader(leader) = &mut self.role {
             leader.rest.begin();
         }
@@ -160,7 +162,7 @@ impl MultiPaxos {
     }
 
     /// Handles the quiescence part of a follower's response to heartbeat `round`.
-    pub(crate) fn on_rest_answer(
+    pub(crate) fn on_quiesce_response(
         &mut self,
         (from, round, accepts): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
@@ -173,9 +175,9 @@ impl MultiPaxos {
         }
         if accepts {
             if let Some(window) = leader.window(from) {
-                window.accepted_rest = window.accepted_rest.max(round);
+                window.accepted_quiesce_round = window.accepted_quiesce_round.max(round);
             }
-            self.rest_if_all_accept(effects);
+            self.quiesce_if_all_accept(effects);
         } else {
             self.wake_leader(effects);
         }
@@ -183,12 +185,12 @@ impl MultiPaxos {
 
     /// Sends an extra heartbeat between rounds. It does not count towards failure detection.
     fn wake_followers(&mut self, effects: &mut Effects<Self>) {
-        self.pulse.round += 1;
-        let round = self.pulse.round;
+        self.heartbeats.round += 1;
+        let round = self.heartbeats.round;
         if let Role::Leader(leader) = &mut self.role {
             leader.rest.heartbeat(round, false);
         }
-        for peer in self.pulse.peers() {
+        for peer in self.heartbeats.peers() {
             effects.send(peer, self.heartbeat(round));
         }
     }
@@ -207,7 +209,7 @@ impl MultiPaxos {
 /// The follower's side.
 impl MultiPaxos {
     /// Handles an offer to quiesce from `from`. Returns whether this node accepts.
-    pub(crate) fn accepts_rest(
+    pub(crate) fn accepts_quiescence(
         &mut self,
         from: NodeId,
         round: u64,
@@ -224,31 +226,37 @@ impl MultiPaxos {
             && self.leader_chosen <= self.chosen
             && self.ahead.0 <= self.chosen
             && self.acknowledge.is_none();
-        if self.rest_after.is_none() || !follows || !is_up_to_date {
+        if self.quiesce_after.is_none() || !follows || !is_up_to_date {
             return false;
         }
-        if self.rests.is_none() {
-            if core::mem::take(&mut self.pulse.armed) {
+        if self.quiesced_round.is_none() {
+            if core::mem::take(&mut self.heartbeats.armed) {
                 effects.cancel_timer(Timer::Campaign);
             }
             effects.set_timer(Timer::Heartbeat, CHECK);
         }
-        self.rests = self.rests.max(Some(round));
-        self.pulse.leader_spoke = true;
+        self.quiesced_round = self.quiesced_round.max(Some(round));
+        self.heartbeats.heard_from_leader = true;
         true
     }
 
     /// Unquiesces after heartbeat `round`, which made no offer or whose offer was declined. Ignores
     /// a delayed heartbeat from before the accepted round.
-    pub(crate) fn rest_ends_with(&mut self, from: NodeId, round: u64, effects: &mut Effects<Self>) {
-        if self.leader.node == from && self.rests.is_some_and(|accepted| round > accepted) {
+    pub(crate) fn unquiesce_after_round(
+        &mut self,
+        from: NodeId,
+        round: u64,
+        effects: &mut Effects<Self>,
+    ) {
+        if self.leader.node == from && self.quiesced_round.is_some_and(|accepted| round > accepted)
+        {
             self.wake_follower(effects);
         }
     }
 
     /// Unquiesces a follower by starting a heartbeat round. Returns whether it was quiesced.
     pub(crate) fn wake_follower(&mut self, effects: &mut Effects<Self>) -> bool {
-        let was_quiesced = self.rests.take().is_some();
+        let was_quiesced = self.quiesced_round.take().is_some();
         if was_quiesced {
             self.begin_round(effects);
         }

@@ -35,7 +35,7 @@ impl Raft {
     pub fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.rest.is_resting(),
-            _ => self.rests.is_some(),
+            _ => self.quiesced_round.is_some(),
         }
     }
 
@@ -43,22 +43,22 @@ impl Raft {
     /// consent.
     #[cfg(feature = "faults")]
     pub const fn rest_alone(&mut self) {
-        self.rests_alone = true;
+        self.quiesces_without_consent = true;
     }
 
     /// Whether `rest_alone` was called.
     #[cfg(feature = "faults")]
-    pub(crate) const fn is_alone(&self) -> bool {
-        self.rests_alone
+    pub(crate) const fn skips_consent(&self) -> bool {
+        self.quiesces_without_consent
     }
 
     #[cfg(not(feature = "faults"))]
-    pub(crate) const fn is_alone(&self) -> bool {
+    pub(crate) const fn skips_consent(&self) -> bool {
         false
     }
 
     /// Wakes this node for a request from its application.
-    pub(crate) fn stir_by_request(
+    pub(crate) fn unquiesce_on_request(
         &mut self,
         now: Time,
         request: &Request,
@@ -88,7 +88,7 @@ impl Raft {
 
     /// Wakes this node for an incoming message. Runs before the term check: a quiesced node wakes
     /// even if it then ignores the message, because the sender may have no leader.
-    pub(crate) fn stir_by_message(
+    pub(crate) fn unquiesce_on_message(
         &mut self,
         now: Time,
         from: NodeId,
@@ -109,7 +109,7 @@ impl Raft {
                     self.on_heartbeat_due(now, effects);
                 }
             }
-            _ if self.rests.is_some() => {
+            _ if self.quiesced_round.is_some() => {
                 let leads = own_term && self.leader == Some(from);
                 match message {
                     // `on_heartbeat` decides by the round number.
@@ -131,8 +131,8 @@ impl Raft {
 /// The leader's side.
 impl Raft {
     /// Whether the group may quiesce without this follower.
-    fn is_away(&self, progress: &Progress) -> bool {
-        progress.is_away() && self.members.voters().contains(progress.peer)
+    fn is_unresponsive(&self, progress: &Progress) -> bool {
+        progress.is_unresponsive() && self.members.voters().contains(progress.peer)
     }
 
     /// Whether every responsive member is up to date and nothing is in flight.
@@ -142,18 +142,18 @@ impl Raft {
         };
         let last = self.log.last();
         let mut followers = leader.progress.iter();
-        leader.own == last
+        leader.persisted_index == last
             && self.commit == last
             && leader.proposed.is_empty()
             && leader.reads.is_idle()
             && leader.transfer.is_none()
             && !leader.leaving
-            && followers.all(|p| p.is_idle(last) || self.is_away(p))
+            && followers.all(|p| p.is_idle(last) || self.is_unresponsive(p))
     }
 
     /// Called once per heartbeat interval. Returns whether the next heartbeat offers to quiesce.
-    pub(crate) fn offers_rest(&mut self) -> bool {
-        let Some(after) = self.rest_after else {
+    pub(crate) fn offers_quiescence(&mut self) -> bool {
+        let Some(after) = self.quiesce_after else {
             return false;
         };
         let is_idle = self.is_idle();
@@ -166,14 +166,16 @@ impl Raft {
     /// Quiesces if all followers have accepted or are away, and the leader and those that accepted
     /// form a quorum. Called after a heartbeat response, and after an offer in case there are no
     /// followers.
-    pub(crate) fn rest_if_all_accept(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn quiesce_if_all_accept(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (rest, followers, alone) = (leader.rest, &leader.progress, self.is_alone());
-        let accepts = |p: &Progress| rest.counts(p.accepted_rest) || alone;
+        let (rest, followers, alone) = (leader.rest, &leader.progress, self.skips_consent());
+        let accepts = |p: &Progress| rest.counts(p.accepted_quiesce_round) || alone;
         let has_accepted = |node| followers.iter().any(|p| p.peer == node && accepts(p));
-        let is_agreed = followers.iter().all(|p| accepts(p) || self.is_away(p))
+        let is_agreed = followers
+            .iter()
+            .all(|p| accepts(p) || self.is_unresponsive(p))
             && self
                 .voters()
                 .is_quorum(|n| n == self.config.node || has_accepted(n));
@@ -194,13 +196,13 @@ impl Raft {
     }
 
     /// Handles the quiescence part of a follower's response to heartbeat `round` of this term.
-    pub(crate) fn on_rest_answer(
+    pub(crate) fn on_quiesce_response(
         &mut self,
         now: Time,
         (from, round, accepts): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
-        let (alone, last) = (self.is_alone(), self.log.last());
+        let (alone, last) = (self.skips_consent(), self.log.last());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -209,8 +211,8 @@ impl Raft {
         }
         let follower = leader.progress.iter_mut().find(|p| p.peer == from);
         if let Some(progress) = follower.filter(|p| accepts && p.matched == last) {
-            progress.accepted_rest = progress.accepted_rest.max(round);
-            self.rest_if_all_accept(effects);
+            progress.accepted_quiesce_round = progress.accepted_quiesce_round.max(round);
+            self.quiesce_if_all_accept(effects);
         } else {
             // The follower is awake, whatever it accepted before. Or it was away and its
             // acknowledgements were lost.
@@ -224,7 +226,7 @@ impl Raft {
     /// Sends a last heartbeat before a voluntary step-down, to restart quiesced followers' timers.
     /// The leader's node stays alive, so no host would report it as unreachable.
     pub(crate) fn wake_followers(&mut self, now: Time, effects: &mut Effects<Self>) {
-        if self.rest_after.is_some() {
+        if self.quiesce_after.is_some() {
             self.send_heartbeats(now, false, effects);
         }
     }
@@ -248,30 +250,30 @@ impl Raft {
 impl Raft {
     /// Handles an offer to quiesce, which states that the leader's log ends at `last` and is fully
     /// committed. Returns whether this node accepts.
-    pub(crate) fn accepts_rest(&mut self, round: u64, last: Index) -> bool {
+    pub(crate) fn accepts_quiescence(&mut self, round: u64, last: Index) -> bool {
         // A last entry from the leader's term at the same index implies that the logs match
         // [Ongaro14 §3.5].
         let agrees = self.log.last() == last && self.log.last_epoch().round() == self.term;
-        if self.rest_after.is_none() || !agrees || !self.forwarded.is_empty() {
+        if self.quiesce_after.is_none() || !agrees || !self.forwarded.is_empty() {
             return false;
         }
         self.verified = last;
-        self.rests = self.rests.max(Some(round));
+        self.quiesced_round = self.quiesced_round.max(Some(round));
         true
     }
 
     /// Unquiesces after heartbeat `round`, which made no offer or whose offer was declined. Ignores
     /// a delayed heartbeat from before the accepted round.
-    pub(crate) fn rest_ends_with(&mut self, round: u64) {
-        if self.rests.is_some_and(|accepted| round > accepted) {
-            self.rests = None;
+    pub(crate) fn unquiesce_after_round(&mut self, round: u64) {
+        if self.quiesced_round.is_some_and(|accepted| round > accepted) {
+            self.quiesced_round = None;
         }
     }
 
     /// How long after [`Timer::Quiet`] the election timer fires.
     pub(crate) fn election_delay(&self) -> RangeInclusive<Duration> {
         let range = &self.config.election_timeout;
-        if self.rests.is_some() {
+        if self.quiesced_round.is_some() {
             CHECK
         } else {
             Duration::ZERO..=(*range.end() - *range.start())
@@ -282,11 +284,11 @@ impl Raft {
     /// `tells` is set, also prompts the leader for a heartbeat. Returns whether this node was
     /// quiesced.
     pub(crate) fn wake_follower(&mut self, tells: bool, effects: &mut Effects<Self>) -> bool {
-        if self.rests.take().is_none() {
+        if self.quiesced_round.take().is_none() {
             return false;
         }
         if let Some(leader) = self.leader.filter(|_| tells) {
-            self.answer_heartbeat(leader, 0, effects);
+            self.respond_to_heartbeat(leader, 0, effects);
         }
         self.sticky = true;
         self.await_leader(effects);
@@ -296,10 +298,10 @@ impl Raft {
     /// Sends a heartbeat response. It depends on no local state except the term, so it bypasses
     /// pending disk writes once the term is durable. Slow entry writes thus delay neither reads nor
     /// quorum checks.
-    pub(crate) fn answer_heartbeat(&self, to: NodeId, round: u64, effects: &mut Effects<Self>) {
+    pub(crate) fn respond_to_heartbeat(&self, to: NodeId, round: u64, effects: &mut Effects<Self>) {
         let term = self.term;
         let heard = Message::Heard { term, round };
-        if self.since.is_durable() {
+        if self.term_record.is_durable() {
             effects.send_early(to, heard, Early::Authority(self.authority()));
         } else {
             effects.send(to, heard);
@@ -317,7 +319,12 @@ impl Raft {
     /// A lost follower was up to date, so it wakes the leader only if the quorum is now in doubt.
     /// Otherwise the leader sends it a single heartbeat, in case it has already restarted and knows
     /// no leader.
-    pub(crate) fn rest_without(&mut self, now: Time, lost: NodeId, effects: &mut Effects<Self>) {
+    pub(crate) fn on_peer_unreachable(
+        &mut self,
+        now: Time,
+        lost: NodeId,
+        effects: &mut Effects<Self>,
+    ) {
         if self.leader == Some(lost) && self.wake_follower(true, effects) {
             return;
         }

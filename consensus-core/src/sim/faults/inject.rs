@@ -1,6 +1,6 @@
 //! Injects each kind of fault.
 
-use super::{Ending, Faults, MILLI};
+use super::{Faults, MILLI, Repair};
 use crate::{
     Algorithm, Input, NodeId, Time, Violation,
     fault::{FaultKind, Rate},
@@ -92,18 +92,18 @@ impl Faults {
         let (text, ending) = match kind {
             FaultKind::Pause if node.is_running() => {
                 node.paused += 1;
-                (format!("{kind}"), Ending::Resume(place))
+                (format!("{kind}"), Repair::Resume(place))
             }
             FaultKind::Slow if node.is_running() && node.slow == 0 => {
                 node.slow = chance.within(MILLI / 10..=20 * MILLI);
                 let by = Time::from_nanos(node.slow);
-                (format!("{kind} by {by}"), Ending::Speed(place))
+                (format!("{kind} by {by}"), Repair::Speed(place))
             }
             FaultKind::Skew => {
                 // Stay within the 5 % drift that leases tolerate.
                 let rate = Clock::RATE - 50_000 + chance.below(100_001);
                 world.skew(place, rate);
-                (format!("{kind} to {rate} millionths"), Ending::Clock(place))
+                (format!("{kind} to {rate} millionths"), Repair::Clock(place))
             }
             _ => return,
         };
@@ -145,11 +145,11 @@ impl Faults {
             }
             FaultKind::Enospc if !node.disk.full => {
                 node.disk.full = true;
-                Some(Ending::Room(place))
+                Some(Repair::Room(place))
             }
             FaultKind::Slowdisk if node.disk.slower == 0 => {
                 node.disk.slower = chance.within(MILLI..=200 * MILLI);
-                Some(Ending::Disk(place))
+                Some(Repair::Disk(place))
             }
             _ => return,
         };
@@ -215,7 +215,7 @@ impl Faults {
             config.slower
         );
         world.note(None, || fault(text));
-        self.end(world, lasting, Ending::Network(kind));
+        self.end(world, lasting, Repair::Network(kind));
     }
 
     pub(super) fn close<A: Algorithm>(
@@ -248,7 +248,7 @@ impl Faults {
                 .collect();
             fault(format!("{kind} closes {}", links.join(" ")))
         });
-        self.end(world, lasting, Ending::Open(links));
+        self.end(world, lasting, Repair::Open(links));
     }
 
     /// Crashes a node and counts the fault. `torn` and `lost` are instead counted by what the disk
@@ -271,7 +271,7 @@ impl Faults {
         if !matches!(kind, FaultKind::Torn | FaultKind::Lost) {
             self.count(kind);
         }
-        self.end(world, lasting, Ending::Restart(place));
+        self.end(world, lasting, Repair::Restart(place));
         // Notify a random subset of the peers.
         let gone = world.nodes[place].id;
         for other in 0..world.nodes.len() {

@@ -1,15 +1,15 @@
-//! The folder of one group: what it belongs to, and its snapshots.
+//! The directory of one group, which holds its `founding` file and its snapshots.
 //!
 //! ```text
-//! founding      of the first group
-//! snapshots/    of the first group
-//! bootstrap     which nodes have confirmed this disk
-//! groups/       of a host
-//!   founding    the disks of other nodes
-//!   met/founding  those that they had at first
-//!   met/7/founding  those with which founders of group 7 came back
-//!   7/founding  of group 7; stays when the group is removed, and then says so
-//!   7/sessions  how many sessions group 7 keeps
+//! founding          protocol and initial members of group 0
+//! snapshots/        snapshots of group 0
+//! bootstrap         nodes that have confirmed this disk
+//! groups/           only on a host
+//!   founding        disk IDs of the peers
+//!   met/founding    first disk ID of each peer
+//!   met/7/founding  disk IDs of initial members that were offline when group 7 was bootstrapped
+//!   7/founding      as for group 0; remains as a tombstone when group 7 is removed
+//!   7/sessions      session limit of group 7
 //!   7/snapshots/
 //! ```
 
@@ -30,14 +30,14 @@ use std::{
     sync::Arc,
 };
 
-/// The folder of groups in that of the log.
+/// The subdirectory of the data directory that holds a host's groups.
 const GROUPS: &str = "groups";
-/// In that: see `host::disks`.
+/// The subdirectory of [`GROUPS`] that records peers' disks: see `host::disks`.
 const MET: &str = "met";
 
-/// A folder and what it is kept on.
+/// A directory and the file system that it is on.
 #[derive(Clone)]
-pub(super) struct Folder {
+pub(super) struct DataDirectory {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) dir: PathBuf,
 }
@@ -53,8 +53,8 @@ fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Sta
     }
 }
 
-impl Folder {
-    /// That of the log; none when nothing is kept.
+impl DataDirectory {
+    /// The node's data directory, or `None` for an in-memory node.
     pub(super) fn of(durability: &Durability, files: &Arc<dyn FileSystem>) -> Option<Self> {
         let Durability::Fsync { dir, .. } = durability else {
             return None;
@@ -65,17 +65,17 @@ impl Folder {
         })
     }
 
-    /// The folder of all groups but the first, in that of the log.
+    /// The subdirectory of this data directory that holds all groups except group 0.
     pub(super) fn groups(&self) -> Self {
         self.below(GROUPS)
     }
 
-    /// The folder of the disks with which other nodes were met first, in that of all groups.
+    /// The subdirectory of this `groups` directory that records the first disk of each peer.
     pub(super) fn met(&self) -> Self {
         self.below(MET)
     }
 
-    /// A group's, in that of the log.
+    /// The directory of `group` within this data directory.
     pub(super) fn group(&self, group: GroupId) -> Self {
         match group {
             GROUP => self.clone(),
@@ -83,7 +83,7 @@ impl Folder {
         }
     }
 
-    /// The one in this that is named after a group.
+    /// The subdirectory that is named after `group`.
     pub(super) fn numbered(&self, group: GroupId) -> Self {
         self.below(&group.0.to_string())
     }
@@ -95,7 +95,7 @@ impl Folder {
         }
     }
 
-    /// Makes it, unless it is there. Its name is durable then.
+    /// Creates the directory if it is missing, and syncs its parent.
     pub(super) fn make(&self) -> Result<(), StartError> {
         match self.files.list(&self.dir) {
             Ok(_) => return Ok(()),
@@ -116,19 +116,19 @@ impl Folder {
         Ok(SnapshotStore::open(Arc::clone(&self.files), &dir, cluster)?)
     }
 
-    /// What the folders of a host say about its groups; of those that were removed only up to which record.
+    /// Reads the `founding` files of a host's groups. That of a removed group holds only an LSN.
     pub(super) fn found(&self) -> Result<SortedMap<GroupId, Founding>, StartError> {
         self.groups().by_group()
     }
 
-    /// What those in this say that are named after groups.
+    /// Reads the `founding` file of each subdirectory that is named after a group.
     pub(super) fn by_group(&self) -> Result<SortedMap<GroupId, Founding>, StartError> {
         let names = match self.files.list(&self.dir) {
             Ok(names) => names,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SortedMap::new()),
             Err(error) => return Err(failed("list", &self.dir)(error)),
         };
-        // In order: the map is a vector.
+        // Sort first, because the map is a sorted vector.
         let numbers = names.iter().filter_map(|name| name.parse().ok());
         let groups: BTreeSet<_> = numbers.map(GroupId).collect();
         let read = groups.into_iter().map(|group| {
@@ -138,10 +138,12 @@ impl Folder {
         read.filter_map(Result::transpose).collect()
     }
 
-    /// What this folder says of its group. `is_written`: the log has records of it.
+    /// Reads this group's `founding` file. `is_written` is true if the log has records of the
+    /// group.
     ///
     /// # Errors
-    /// [`StartError::NoFounding`] where it has to say something: a host writes that before the first record.
+    /// [`StartError::NoFounding`] if a hosted group has records but no file. A host writes the file
+    /// before the first record, so it has been lost.
     pub(super) fn founding(
         &self,
         group: GroupId,
@@ -156,14 +158,14 @@ impl Folder {
         }
     }
 
-    /// Deletes the files of groups that were removed, where a crash or a failure has left them.
+    /// Deletes files of removed groups that a crash or an I/O error has left behind.
     pub(super) fn finish_removals(&self, found: &SortedMap<GroupId, Founding>) {
-        let removed = found.iter().filter(|(_, founding)| is_given_up(founding));
+        let removed = found.iter().filter(|(_, founding)| is_tombstone(founding));
         for (group, _) in removed {
-            let folder = self.group(*group);
-            let removed = folder
+            let directory = self.group(*group);
+            let removed = directory
                 .remove_limit()
-                .and_then(|()| folder.remove_snapshots());
+                .and_then(|()| directory.remove_snapshots());
             if let Err(error) = removed {
                 tracing::warn!(
                     "files of group {group}, which was removed from this node, are still on its disk: {error}"
@@ -172,7 +174,8 @@ impl Folder {
         }
     }
 
-    /// The groups besides the first that have data here. Those that are `logged` and of which nothing else is left count too.
+    /// The groups other than group 0 that have data here, including those that are `logged` in the
+    /// WAL but have no directory.
     pub(super) fn others(
         &self,
         logged: impl Iterator<Item = GroupId>,
@@ -186,18 +189,20 @@ impl Folder {
         Ok(others.into_iter().collect())
     }
 
-    /// Gives a group's folder up: durable when this returns. Records up to `last` count for nothing from then on.
+    /// Durably marks the group as removed, which voids its records up to `last`. Then deletes its
+    /// other files.
     pub(super) fn remove(&self, last: Lsn) -> Result<(), StartError> {
         self.make()?;
         let mut founding = Founding::default();
         founding.removed = last;
         let written = founding.write(&*self.files, &self.dir);
-        written.map_err(failed("write what belongs to", &self.dir))?;
+        written.map_err(failed("update of the founding file", &self.dir))?;
         self.remove_limit()?;
         self.remove_snapshots()
     }
 
-    /// Deletes a group's limit of sessions, if it has one: other nodes may have a new group under the same number.
+    /// Deletes the group's session limit, if any: other nodes may have a new group under the same
+    /// ID.
     fn remove_limit(&self) -> Result<(), StartError> {
         let file = session_limit::file(&self.dir);
         match self.files.remove(&file) {
@@ -239,12 +244,12 @@ pub(super) fn replace_file(
     files.sync_dir(dir)
 }
 
-/// Whether a group's replica was removed, and none was started since.
-pub(super) fn is_given_up(founding: &Founding) -> bool {
+/// Whether a group's replica was removed, and none has been started since.
+pub(super) fn is_tombstone(founding: &Founding) -> bool {
     founding.removed > Lsn::ZERO && founding.protocol.is_none()
 }
 
-/// The nodes that have founded a group, where its folder says so.
+/// The initial members of a group, if its file lists them.
 pub(super) fn founders(founding: &Founding) -> Option<Vec<NodeId>> {
     match &founding.founders {
         Founders::Nodes(nodes) => Some(nodes.iter().copied().collect()),

@@ -1,0 +1,241 @@
+//! Liveness probes between nodes, on which quiescent groups rely instead of heartbeats.
+//!
+//! An idle group [quiesces](consensus_core::Protocol::may_rest): its members send nothing and set
+//! no timers. The node therefore has to tell the group when a peer fails or stops its replica. One
+//! probe per pair of nodes replaces the heartbeats of all their idle groups.
+
+use crate::{Endpoint, Inbound, Peers};
+use consensus_core::{GroupId, NodeId, codec, runtime::Transport, sorted::SortedMap};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::Instant;
+use tokio::{
+    sync::mpsc,
+    time::{MissedTickBehavior, interval},
+};
+
+/// The group ID that is reserved for liveness probes.
+pub(super) const RESERVED: GroupId = GroupId(u32::MAX);
+/// The interval between probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// A peer is reported as failed after this much silence plus two round trips.
+///
+/// This is longer than an election timeout, because a report wakes every group that the two nodes
+/// share, and a stall of a few hundred milliseconds should not wake thousands. Active groups have
+/// their own heartbeats, and a request wakes its group immediately. After a report, a follower
+/// still waits for its own election timeout.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum LivenessMessage {
+    Alive,
+    /// The sender's replica of a group has stopped or restarted.
+    Ended {
+        group: GroupId,
+    },
+}
+
+codec! {
+    LivenessMessage version 1 {
+        1 since 1 Control => Alive {},
+        2 since 1 Control => Ended { group },
+    }
+}
+
+/// A failed node, or only its replica of one group.
+type Lost = (NodeId, Option<GroupId>);
+
+/// An event to report to the groups.
+enum PeerEvent {
+    Lost(Lost),
+    /// The node is reachable again. It may have restarted, and a learner cannot find the leader by
+    /// itself.
+    Back(NodeId),
+}
+
+/// When each node's last probe arrived. A node that was reported as failed has no entry.
+#[derive(Clone, Default)]
+struct LastSeen(Arc<Mutex<SortedMap<NodeId, Instant>>>);
+
+impl LastSeen {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<NodeId, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Removes and returns the nodes that have timed out.
+    fn silent(&self, now: Instant, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<NodeId> {
+        let mut silent = Vec::new();
+        self.lock().retain(|node, at| {
+            // A lost probe blocks those behind it until it has been retransmitted.
+            let repeat = 2 * round_trips.get(node).copied().unwrap_or_default();
+            let is_silent = now.duration_since(*at) > FAILURE_TIMEOUT + repeat;
+            silent.extend(is_silent.then_some(*node));
+            !is_silent
+        });
+        silent
+    }
+
+    /// Resets all timers after this process has stalled, which says nothing about its peers.
+    fn reset_timers(&self, now: Instant) {
+        self.lock().values_mut().for_each(|at| *at = now);
+    }
+}
+
+#[derive(Clone)]
+struct InboundHandler {
+    last_seen: LastSeen,
+    events: mpsc::UnboundedSender<PeerEvent>,
+}
+
+impl Inbound<LivenessMessage> for InboundHandler {
+    async fn receive(&self, from: NodeId, probe: LivenessMessage, _: usize) {
+        match probe {
+            LivenessMessage::Alive => {
+                if self.last_seen.lock().insert(from, Instant::now()).is_none() {
+                    let _ = self.events.send(PeerEvent::Back(from));
+                }
+            }
+            LivenessMessage::Ended { group } => {
+                // The receiver is dropped only with the endpoint.
+                let _ = self.events.send(PeerEvent::Lost((from, Some(group))));
+            }
+        }
+    }
+
+    /// The transport also reports this to every group, but does not repeat the report.
+    fn unreachable(&self, node: NodeId) {
+        self.last_seen.lock().remove(&node);
+        let _ = self.events.send(PeerEvent::Lost((node, None)));
+    }
+}
+
+/// A handle to the task that sends and monitors liveness probes.
+pub(super) struct LivenessMonitor {
+    ended: mpsc::UnboundedSender<GroupId>,
+}
+
+impl LivenessMonitor {
+    /// Exchanges probes with all connected nodes until the endpoint closes.
+    pub(super) fn start(endpoint: &Endpoint) -> Self {
+        let (event_sender, events) = mpsc::unbounded_channel();
+        let (ended, ends) = mpsc::unbounded_channel();
+        let last_seen = LastSeen::default();
+        let arrivals = InboundHandler {
+            last_seen: last_seen.clone(),
+            events: event_sender,
+        };
+        let peers = endpoint.peers(RESERVED, arrivals);
+        let (connected, round_trips) = (endpoint.weak_status(), endpoint.weak_round_trips());
+        let report = endpoint.weak_report_unreachable(RESERVED);
+        endpoint.spawn(async move {
+            let connected = || connected().0;
+            let look = (connected, round_trips);
+            run(peers, &last_seen, (events, ends), look, report).await;
+        });
+        Self { ended }
+    }
+
+    /// Tells the peers that this node's replica of `group` has stopped or started.
+    pub(super) fn interrupted(&self, group: GroupId) {
+        let _ = self.ended.send(group);
+    }
+}
+
+async fn run(
+    mut peers: Peers<LivenessMessage>,
+    last_seen: &LastSeen,
+    (mut events, mut ends): (
+        mpsc::UnboundedReceiver<PeerEvent>,
+        mpsc::UnboundedReceiver<GroupId>,
+    ),
+    (connected, round_trips): (
+        impl Fn() -> Vec<NodeId>,
+        impl Fn() -> BTreeMap<NodeId, Duration>,
+    ),
+    report: impl Fn(NodeId, Option<GroupId>),
+) {
+    let mut ticks = interval(PROBE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut last = Instant::now();
+    // A message that the failed node sent earlier may quiesce a group again, so each report is
+    // repeated once.
+    let mut again: VecDeque<(Instant, Lost)> = VecDeque::new();
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {
+                for node in connected() {
+                    peers.send(node, LivenessMessage::Alive);
+                }
+                peers.flush();
+                let now = Instant::now();
+                if now.duration_since(last) > FAILURE_TIMEOUT / 2 {
+                    last_seen.reset_timers(now);
+                }
+                last = now;
+                for node in last_seen.silent(now, &round_trips()) {
+                    report(node, None);
+                    again.push_back((now + FAILURE_TIMEOUT, (node, None)));
+                }
+                while let Some((_, (node, group))) = again.pop_front_if(|(due, _)| *due <= now) {
+                    report(node, group);
+                }
+            }
+            Some(group) = ends.recv() => {
+                // Thousands of replicas may start together, so batch their notifications.
+                let more = std::iter::from_fn(|| ends.try_recv().ok());
+                let nodes = connected();
+                for group in std::iter::once(group).chain(more) {
+                    for node in &nodes {
+                        peers.send(*node, LivenessMessage::Ended { group });
+                    }
+                }
+                peers.flush();
+            }
+            Some(events) = events.recv() => match events {
+                PeerEvent::Lost((node, group)) => {
+                    report(node, group);
+                    again.push_back((Instant::now() + FAILURE_TIMEOUT, (node, group)));
+                }
+                PeerEvent::Back(node) => report(node, None),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_is_reported_once_until_it_is_heard_again() {
+        let (last_seen, now) = (LastSeen::default(), Instant::now());
+        let silent = |at| last_seen.silent(at, &BTreeMap::new());
+        last_seen
+            .lock()
+            .extend([(NodeId(2), now), (NodeId(3), now + FAILURE_TIMEOUT)]);
+        assert_eq!(silent(now + FAILURE_TIMEOUT), []);
+        assert_eq!(silent(now + FAILURE_TIMEOUT + PROBE_INTERVAL), [NodeId(2)]);
+        assert_eq!(silent(now + FAILURE_TIMEOUT + PROBE_INTERVAL), []);
+        last_seen.reset_timers(now + 9 * FAILURE_TIMEOUT);
+        assert_eq!(silent(now + 9 * FAILURE_TIMEOUT), []);
+    }
+
+    /// Otherwise all idle groups that the two nodes share would be woken repeatedly.
+    #[test]
+    fn a_packet_that_is_lost_on_a_long_link_is_no_silence() {
+        let (last_seen, now) = (LastSeen::default(), Instant::now());
+        last_seen
+            .lock()
+            .extend([(NodeId(2), now), (NodeId(3), now)]);
+        let far = Duration::from_millis(600);
+        let round_trips = [(NodeId(2), far), (NodeId(3), PROBE_INTERVAL / 10)].into();
+        // The next probe is lost and retransmitted.
+        let late = now + PROBE_INTERVAL + 2 * far;
+        assert_eq!(last_seen.silent(late, &round_trips), [NodeId(3)]);
+        let lost = now + FAILURE_TIMEOUT + 2 * far + PROBE_INTERVAL;
+        assert_eq!(last_seen.silent(lost, &round_trips), [NodeId(2)]);
+    }
+}
