@@ -53,7 +53,7 @@ pub enum NodeError {
     #[error(
         "the application panicked at entry {} of the log (epoch {}, call {} of client {}, {} bytes): {reason}; if that is \
          a full or failing disk, fix it and restart the node; otherwise every node and every start fails \
-         at this entry: look at it with `cargo xtask wal DIR --entry {}`, and deploy a program that can apply it",
+         at this entry: look at it with `consensus-node wal DIR --entry {}`, and deploy a program that can apply it",
         entry.index, entry.epoch, entry.sequence, entry.client, entry.bytes, entry.index
     )]
     Apply {

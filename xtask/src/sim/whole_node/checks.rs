@@ -47,6 +47,13 @@ pub(super) async fn replicas_converge(cluster: &Cluster) -> Result<(), Violation
         if comparisons > 0 {
             cluster.count_check("equal_replicas", comparisons);
         }
+        // The operator's own check must never raise a false alarm.
+        if let Ok(report) = operator.group(group).compare_checksums(LIVENESS).await {
+            if !report.diverged().is_empty() {
+                return Err(violation("equal_checksums", format!("{report:?}")));
+            }
+            cluster.count_check("equal_checksums", report.all_agree().into());
+        }
     }
     Ok(())
 }

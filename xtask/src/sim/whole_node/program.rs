@@ -117,11 +117,13 @@ impl<A: LogProtocol> Replica<A> for ReplicaNode<A> {
 }
 
 type AnyReplica<A> = Box<dyn Replica<A>>;
+type StartHosted<A> =
+    for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> Starting<'a, AnyReplica<A>>;
 
 /// The functions that start a replica, on its own or on a host.
 struct Starter<A: Runnable> {
     single: fn(&Cluster, Settings<A>) -> Starting<'_, AnyReplica<A>>,
-    hosted: for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> Starting<'a, AnyReplica<A>>,
+    hosted: StartHosted<A>,
 }
 
 impl<A: Runnable> Clone for Starter<A> {

@@ -2,7 +2,10 @@
 
 use super::violation;
 use bytes::Bytes;
-use consensus_core::{GroupId, Index, NodeId, StateMachine, Violation, kv::store::KeyValue};
+use consensus_core::{
+    GroupId, Index, NodeId, StateMachine, Violation, kv::store::KeyValue,
+    service::checksum::Checksum,
+};
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -56,6 +59,10 @@ impl StateMachine for Store {
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         lock(&self.data).read(applied, query)
+    }
+
+    fn checksum(&self) -> Option<Checksum> {
+        lock(&self.data).checksum()
     }
 
     type Snapshot = <KeyValue as StateMachine>::Snapshot;
