@@ -446,7 +446,7 @@ async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
     let _streams = copy.begin(&raw::hello(2, 4).frame()).await.unwrap();
     let refused = copy.connection.closed().await.to_string();
     assert!(refused.contains("old copy of its data"), "{refused}");
-    assert!(refused.contains("run 4") && refused.contains("run 5"));
+    assert!(refused.contains("boot number is 4, but 5 was connected"));
     assert_eq!(one.count(Counter::StaleBoot), 1);
 }
 
