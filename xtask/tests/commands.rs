@@ -51,14 +51,14 @@ impl TestDir {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("xtask-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).expect("the folder is ours");
+        fs::create_dir_all(&path).expect("the test directory is writable");
         Self(path)
     }
 
     /// A path of the program that is as plain.
     fn program(&self) -> String {
         let link = self.0.join("program");
-        symlink(env!("CARGO_BIN_EXE_xtask"), &link).expect("the folder is ours");
+        symlink(env!("CARGO_BIN_EXE_xtask"), &link).expect("the test directory is writable");
         link.to_str().expect("the path is text").to_owned()
     }
 
@@ -66,7 +66,7 @@ impl TestDir {
     fn ssh(&self, does: &str) -> PathBuf {
         let ssh = self.0.join("ssh");
         let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{does}\n");
-        fs::write(&ssh, script).expect("the folder is ours");
+        fs::write(&ssh, script).expect("the test directory is writable");
         fs::set_permissions(&ssh, fs::Permissions::from_mode(0o700)).expect("it is ours");
         ssh
     }
@@ -216,7 +216,7 @@ authority = "ca.pem"
 node = 1
 address = "127.0.0.1:1"
 "#;
-    fs::write(&config, written).expect("the folder is ours");
+    fs::write(&config, written).expect("the test directory is writable");
     let config = config.to_str().expect("the path is text");
     // The directory is not formatted: a node that lost its disk must not start as if it were new.
     let unformatted = xtask(&["node", "--config", config]);
@@ -345,7 +345,7 @@ fn a_scenario_that_fails_is_not_drawn_and_says_so() {
     let play = |expected: &str| {
         let nodes = "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
         let text = format!("{nodes}begin a T b c\npass 100ms\nexpect outcome T {expected}\n");
-        fs::write(&story, text).expect("the folder is ours");
+        fs::write(&story, text).expect("the test directory is writable");
         let [story, drawing] = [&story, &drawing].map(|path| path.to_str().expect("text"));
         xtask(&["scenario", story, "--svg", drawing])
     };
@@ -491,7 +491,7 @@ fn compare_fails_for_what_is_worse_and_for_nothing_else() {
         });
         report["runs"] = runs.collect();
         let path = directory.0.join(name);
-        fs::create_dir_all(&path).expect("the folder is ours");
+        fs::create_dir_all(&path).expect("the test directory is writable");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
@@ -517,13 +517,13 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     );
     // Leaves files as they are: not executable.
     let chmod = directory.0.join("noexec/chmod");
-    fs::create_dir(directory.0.join("noexec")).expect("the folder is ours");
-    fs::write(&chmod, "#!/bin/sh\n").expect("the folder is ours");
+    fs::create_dir(directory.0.join("noexec")).expect("the test directory is writable");
+    fs::write(&chmod, "#!/bin/sh\n").expect("the test directory is writable");
     fs::set_permissions(&chmod, fs::Permissions::from_mode(0o700)).expect("it is ours");
     let (far, program) = (directory.0.join("far"), directory.program());
     let hosts = |name: &str, text: &str| {
         let file = directory.0.join(name);
-        fs::write(&file, text).expect("the folder is ours");
+        fs::write(&file, text).expect("the test directory is writable");
         file.to_str().expect("the path is text").to_owned()
     };
     let place = format!("folder={} program={program}", far.display());

@@ -57,7 +57,7 @@ impl Nodes {
     fn start(authority: &ClusterCa, trusted: &[&ClusterCa]) -> Self {
         let name = format!("reload-{}", std::process::id());
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::create_dir_all(&directory).expect("the folder is ours");
+        fs::create_dir_all(&directory).expect("the test directory is writable");
         let addresses: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(3)).collect();
         let mut nodes = Self {
             directory,
@@ -87,7 +87,7 @@ impl Nodes {
             let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
         }
         let file = self.directory.join(format!("{id}.toml"));
-        fs::write(&file, text).expect("the folder is ours");
+        fs::write(&file, text).expect("the test directory is writable");
         file
     }
 
@@ -95,19 +95,24 @@ impl Nodes {
         let issued = authority.issue(Role::Node(id)).expect("issued");
         let [certificate, key] =
             ["pem", "key"].map(|kind| self.directory.join(format!("{id}.{kind}")));
-        issued.save(&certificate, &key).expect("the folder is ours");
+        issued
+            .save(&certificate, &key)
+            .expect("the test directory is writable");
     }
 
     fn trust(&self, authorities: &[&ClusterCa]) {
         let mut bundle = String::new();
         for (number, authority) in authorities.iter().enumerate() {
             let directory = self.directory.join(format!("authority-{number}"));
-            fs::create_dir_all(&directory).expect("the folder is ours");
-            authority.save(&directory).expect("the folder is ours");
+            fs::create_dir_all(&directory).expect("the test directory is writable");
+            authority
+                .save(&directory)
+                .expect("the test directory is writable");
             bundle += &fs::read_to_string(directory.join("ca.pem")).expect("it was written");
-            fs::remove_dir_all(&directory).expect("the folder is ours");
+            fs::remove_dir_all(&directory).expect("the test directory is writable");
         }
-        fs::write(self.directory.join("trust.pem"), bundle).expect("the folder is ours");
+        fs::write(self.directory.join("trust.pem"), bundle)
+            .expect("the test directory is writable");
     }
 
     fn hang_up(&self) {

@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn only_a_tree_that_git_tracks_has_a_commit() {
         let directory = std::env::temp_dir().join(format!("bench-git-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a folder");
+        fs::create_dir_all(&directory).expect("a directory");
         fs::write(directory.join("Cargo.toml"), "").expect("a file");
         let run = |line: &str| output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
         let commit = "-c user.name=a -c user.email=a@b.c -c commit.gpgsign=false commit -q --allow-empty -m a";

@@ -315,7 +315,7 @@ mod tests {
         fn new(name: &str, body: &str) -> Self {
             let directory =
                 std::env::temp_dir().join(format!("xtask-child-{}-{name}", std::process::id()));
-            fs::create_dir_all(&directory).expect("a folder");
+            fs::create_dir_all(&directory).expect("a directory");
             let file = directory.join("program");
             fs::write(&file, format!("#!/bin/sh\n{body}\n")).expect("a script");
             fs::set_permissions(&file, fs::Permissions::from_mode(0o700)).expect("it is ours");

@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_private_and_goes_when_dropped() {
-        let directory = TempDir::new(&std::env::temp_dir(), "xtask-folder").expect("a folder");
+        let directory = TempDir::new(&std::env::temp_dir(), "xtask-folder").expect("a directory");
         let path = directory.path().to_owned();
         let mode = fs::metadata(&path).expect("it exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn two_directories_of_one_name_are_two_directories() {
         let parent = std::env::temp_dir();
-        let one = TempDir::new(&parent, "xtask-twin").expect("a folder");
+        let one = TempDir::new(&parent, "xtask-twin").expect("a directory");
         let other = TempDir::new(&parent, "xtask-twin").expect("another");
         assert_ne!(one.path(), other.path());
     }

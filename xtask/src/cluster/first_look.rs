@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_report_makes_the_first_look_superfluous() {
-        let parent = TempDir::new(&env::temp_dir(), "xtask-look").expect("a folder");
+        let parent = TempDir::new(&env::temp_dir(), "xtask-look").expect("a directory");
         let report = parent.path().join("2026-12-24T10-00-00Z");
         fs::create_dir(&report).expect("a folder of a report under way");
         assert!(!has_report(parent.path()));

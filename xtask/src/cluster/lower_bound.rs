@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn a_probe_times_a_sync_and_leaves_no_file() {
         let directory = std::env::temp_dir().join(format!("xtask-floor-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).expect("a folder");
+        std::fs::create_dir_all(&directory).expect("a directory");
         let median = SyncProbe::start(&directory).median();
         assert!(median.expect("it syncs") > Duration::ZERO);
         // Only an empty directory can be removed like this.

@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn a_new_directory_without_a_report_goes_again() {
-        let parent = TempDir::new(&std::env::temp_dir(), "xtask-report").expect("a folder");
+        let parent = TempDir::new(&std::env::temp_dir(), "xtask-report").expect("a directory");
         let path = parent.path().join("out");
         let made = || ReportDir::given(&path).expect("the parent is ours");
         drop(made());

@@ -71,7 +71,7 @@ pub(super) fn write(config: &Config, directory: &Path) -> anyhow::Result<PathBuf
 }
 
 /// Adapts a configuration to another machine, where this node listens at `address` and all files are in
-/// one folder. Returns the names of the files that are needed there, including the configuration.
+/// one directory. Returns the names of the files that are needed there, including the configuration.
 pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<String> {
     let name = |path: &mut PathBuf| {
         let name = path.file_name().unwrap_or_default().to_owned();

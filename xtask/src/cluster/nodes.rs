@@ -565,7 +565,7 @@ impl Nodes {
             last_counters: BTreeMap::new(),
             crashed: BTreeMap::new(),
             stopped: BTreeMap::new(),
-            directory: TempDir::new(&std::env::temp_dir(), "xtask-alone").expect("a folder"),
+            directory: TempDir::new(&std::env::temp_dir(), "xtask-alone").expect("a directory"),
             hosts: Hosts::default(),
             name: "alone".to_owned(),
             slack,

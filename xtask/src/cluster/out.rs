@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_others_can_read_holds_no_keys() {
-        let directory = TempDir::new(&env::temp_dir(), "xtask-rights").expect("a folder");
+        let directory = TempDir::new(&env::temp_dir(), "xtask-rights").expect("a directory");
         keeps_rights(directory.path()).expect("it is for its owner");
         let fixed = fs::Permissions::from_mode(0o755);
         fs::set_permissions(directory.path(), fixed).expect("it has rights");
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn measurements_that_begin_in_the_same_second_have_directories_of_their_own() {
-        let parent = TempDir::new(&env::temp_dir(), "xtask-second").expect("a folder");
+        let parent = TempDir::new(&env::temp_dir(), "xtask-second").expect("a directory");
         let directory = parent.path().join("2026-12-24T21-11-05Z");
         for end in ["", "-2", "-3"] {
             let made = make_new(&directory).expect("the parent is ours");

@@ -88,17 +88,18 @@ mod tests {
 
     #[test]
     fn a_copy_or_a_program_older_than_its_source_is_not_current() {
-        let directory = TempDir::new(&env::temp_dir(), "xtask-built").expect("a folder");
+        let directory = TempDir::new(&env::temp_dir(), "xtask-built").expect("a directory");
         let names = ["program", "program.old", "a source.rs"];
         let [program, copy, source] = &names.map(|name| directory.path().join(name));
         let date = |file: &Path, seconds| {
-            let file = fs::File::create(file).expect("the folder is ours");
+            let file = fs::File::create(file).expect("the test directory is writable");
             let moment = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
             file.set_modified(moment).expect("the file is ours");
         };
         let listed = source.to_str().expect("it is text").replace(' ', "\\ ");
         let list = format!("program: {listed}\n");
-        fs::write(directory.path().join("program.d"), list).expect("the folder is ours");
+        fs::write(directory.path().join("program.d"), list)
+            .expect("the test directory is writable");
         date(source, 10);
         date(program, 20);
         date(copy, 20);
@@ -116,15 +117,15 @@ mod tests {
 
     #[test]
     fn a_rebuilt_program_is_not_started() {
-        let directory = TempDir::new(&env::temp_dir(), "xtask-rebuilt").expect("a folder");
+        let directory = TempDir::new(&env::temp_dir(), "xtask-rebuilt").expect("a directory");
         let [program, rebuilt] = ["program", "rebuilt"].map(|name| directory.path().join(name));
-        fs::write(&program, "old").expect("the folder is ours");
-        fs::write(&rebuilt, "new").expect("the folder is ours");
+        fs::write(&program, "old").expect("the test directory is writable");
+        fs::write(&rebuilt, "new").expect("the test directory is writable");
         let first = OnceLock::new();
         for _ in 0..2 {
             unchanged(program.clone(), &first).expect("it is the same file");
         }
-        fs::rename(rebuilt, &program).expect("the folder is ours");
+        fs::rename(rebuilt, &program).expect("the test directory is writable");
         let error = unchanged(program, &first).expect_err("it is another file");
         assert!(error.to_string().contains("was rebuilt"), "{error}");
     }

@@ -42,7 +42,7 @@ fn a_name_may_be_cut_short_while_it_is_clear() {
 /// Loads `text` as a user's file, once per algorithm.
 fn found(text: &str) -> anyhow::Result<Vec<Scenario>> {
     let directory = std::env::temp_dir().join(format!("scenario-{}", std::process::id()));
-    fs::create_dir_all(&directory).expect("a temporary folder");
+    fs::create_dir_all(&directory).expect("a temporary directory");
     // Tests run in parallel.
     static FILES: AtomicU32 = AtomicU32::new(0);
     let file = directory.join(format!("{}.txt", FILES.fetch_add(1, Relaxed)));

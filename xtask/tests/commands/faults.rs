@@ -137,7 +137,7 @@ fn nobody_waits_for_a_fault_that_outlasts_the_run() {
     let directory = TestDir::new("faults-outlast");
     let more = "--duration 2s --fault pause:3@100ms+5min";
     let said = directory.0.join("said");
-    let file = fs::File::create(&said).expect("the folder is ours");
+    let file = fs::File::create(&said).expect("the test directory is writable");
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line(more, &directory))
         .stdout(file.try_clone().expect("it is open"))
@@ -163,7 +163,7 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
     let ssh = directory.ssh("setsid sh -c \"$2\"\nexit $?");
     let program = directory.program();
     let place = format!("127.0.0.1 folder={} program={program}\n", far.display());
-    fs::write(&hosts, place).expect("the folder is ours");
+    fs::write(&hosts, place).expect("the test directory is writable");
     let more = format!(
         "--rate 10 --duration 600 --fault pause:2@0s+500s --hosts {} --ssh {}",
         hosts.display(),

@@ -167,7 +167,7 @@ fn reports_with_nothing_in_common_do_not_pass() {
             run["payload"] = payload.into();
         }
         let path = directory.0.join(name);
-        fs::create_dir_all(&path).expect("the folder is ours");
+        fs::create_dir_all(&path).expect("the test directory is writable");
         // As PowerShell writes a redirected file: UTF-16 with a byte-order mark and carriage returns.
         let text = format!("\u{feff}{report:#}").replace('\n', "\r\n");
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -195,7 +195,7 @@ fn several_reports_are_joined_into_a_new_one() {
     let sample = include_str!("../../../bench/testdata/report.json");
     let path = |name: &str| format!("{}/{name}", directory.text());
     let write = |name: &str, text: &str| {
-        fs::create_dir_all(path(name)).expect("the folder is ours");
+        fs::create_dir_all(path(name)).expect("the test directory is writable");
         fs::write(path(name) + "/report.json", text).expect("there is room");
     };
     write("a", sample);
@@ -277,7 +277,7 @@ fn settings_that_differ_between_two_reports_are_named() {
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
     let write = |name: &str, report: &Value| {
         let path = directory.0.join(name);
-        fs::create_dir_all(&path).expect("the folder is ours");
+        fs::create_dir_all(&path).expect("the test directory is writable");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
@@ -318,13 +318,13 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     };
     let directory = TestDir::new("commit");
     let [tools, commit, copy] = ["tools", "commit", "copy"].map(|name| directory.0.join(name));
-    fs::create_dir(&tools).expect("the folder is ours");
+    fs::create_dir(&tools).expect("the test directory is writable");
     // In a tree without changes `git status` prints nothing.
     let git = format!("#!/bin/sh\n[ $1 = status ] || cat {}\n", commit.display());
     let rustc = "#!/bin/sh\necho rustc 0.0.0\n";
     for (name, script) in [("git", &git[..]), ("rustc", rustc)] {
         let tool = tools.join(name);
-        fs::write(&tool, script).expect("the folder is ours");
+        fs::write(&tool, script).expect("the test directory is writable");
         fs::set_permissions(&tool, fs::Permissions::from_mode(0o700)).expect("it is ours");
     }
     let path = std::env::var("PATH").expect("there are programs");
@@ -344,7 +344,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         report["environment"].clone()
     };
 
-    fs::write(&commit, "measured").expect("the folder is ours");
+    fs::write(&commit, "measured").expect("the test directory is writable");
     let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
     let mut running = command(program, "new")
         .env("CARGO_MANIFEST_DIR", env!("CARGO_MANIFEST_DIR"))
@@ -352,7 +352,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         .expect("it can be run");
     let nodes = format!("target/cluster/raft-{}-0", running.id());
     super::eventually("nodes start", || directory.0.join(&nodes).exists());
-    fs::write(&commit, "later").expect("the folder is ours");
+    fs::write(&commit, "later").expect("the test directory is writable");
     assert!(running.wait().expect("it ends").success());
     let found = environment("new");
     assert_eq!(found["git"], "measured", "{found}");
@@ -462,7 +462,7 @@ exec sh -c "$2""#;
         far.display(),
         directory.program()
     );
-    fs::write(&hosts, place).expect("the folder is ours");
+    fs::write(&hosts, place).expect("the test directory is writable");
     let line = format!(
         "--clients 1 --keys 10 --duration 300ms --hosts {} --ssh {}",
         hosts.display(),
@@ -488,7 +488,7 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
     let is_memory = mounts.contains(" /dev/shm tmpfs ");
     let place = format!("127.0.0.1 folder=/dev/shm program={}", directory.program());
-    fs::write(&hosts, place).expect("the folder is ours");
+    fs::write(&hosts, place).expect("the test directory is writable");
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
         hosts.display(),
@@ -513,7 +513,7 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
         far.display(),
         directory.program()
     );
-    fs::write(&hosts, place).expect("the folder is ours");
+    fs::write(&hosts, place).expect("the test directory is writable");
     let line = format!(
         "--nodes 7 --clients 1 --duration 600 --hosts {} --ssh {}",
         hosts.display(),

@@ -25,7 +25,7 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
     let directory = TestDir::new("regions");
     let file = directory.0.join("regions.csv");
     let matrix = "\u{feff}RTT;;\r\n;<b>near;=far;third\r\n<b>near;0;20,5;10\r\n=far;;0;20\r\n";
-    fs::write(&file, matrix).expect("the folder is ours");
+    fs::write(&file, matrix).expect("the test directory is writable");
     let flags = format!(
         "--algorithm raft:reads=follower --regions {} --clients 6 --keys 20 --read-ratio 0.5 \
          --duration 700ms --check",
@@ -76,7 +76,7 @@ exec sh -c "$2""#,
     let (far, hosts) = (directory.0.join("far"), directory.0.join("hosts"));
     let place = format!("folder={} program={}", far.display(), directory.program());
     let lines = format!("127.0.0.1 ssh=a {place}\n127.0.0.1 ssh=b {place}\n");
-    fs::write(&hosts, lines).expect("the folder is ours");
+    fs::write(&hosts, lines).expect("the test directory is writable");
     let flags = format!(
         "--algorithm raft --clients 4 --clients-at 1,2 --duration 500ms --hosts {} --ssh {}",
         hosts.display(),

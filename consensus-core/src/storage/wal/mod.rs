@@ -24,12 +24,12 @@
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = std::env::temp_dir().join(format!("wal-example-{}", std::process::id()));
+//! # let dir = std::env::temp_dir().join(format!("wal-example-{}", std::process::id()));
 //! let owner = Identity { cluster: ClusterId(1), node: NodeId(1) };
-//! wal::format(&folder, owner)?; // once, for a new log
+//! wal::format(&dir, owner)?; // once, for a new log
 //!
 //! let (sender, reports) = channel();
-//! let mut log = Wal::open(&folder, owner, Options::default(), Reports(sender))?;
+//! let mut log = Wal::open(&dir, owner, Options::default(), Reports(sender))?;
 //! let group = GroupId(0);
 //! let mut append = Append::new(group, log.durable(group).next());
 //! append.push(|out| out.extend_from_slice(b"paid"));
@@ -40,10 +40,10 @@
 //! drop(log);
 //!
 //! let (sender, _) = channel();
-//! let log = Wal::open(&folder, owner, Options::default(), Reports(sender))?;
+//! let log = Wal::open(&dir, owner, Options::default(), Reports(sender))?;
 //! assert_eq!(log.records[0].bytes, "paid");
 //! # drop(log);
-//! # std::fs::remove_dir_all(folder)?;
+//! # std::fs::remove_dir_all(dir)?;
 //! # Ok(())
 //! # }
 //! ```

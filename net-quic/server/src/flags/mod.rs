@@ -105,7 +105,7 @@ pub struct CertsFlags {
 /// Exit status: 0 on success; 1 if the log is damaged; 2 if there is no log to read.
 #[derive(Args, Clone, Debug)]
 pub struct WalFlags {
-    /// The node's data folder
+    /// The node's data directory
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
 

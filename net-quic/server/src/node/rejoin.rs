@@ -442,7 +442,7 @@ mod tests {
         let (directory, _, _) = TestDir::new("cut-off", &free_addresses(3));
         let file = directory.0.join("node-1.toml");
         let text = fs::read_to_string(&file).expect("it is there");
-        fs::write(&file, format!("groups = 2\n{text}")).expect("the folder is ours");
+        fs::write(&file, format!("groups = 2\n{text}")).expect("the test directory is writable");
         let mut config = Config::read(&file).expect("it is good");
         let data = resolve_symlinks(&config.data).expect("it is there");
         // Stop before any group has been contacted.
@@ -489,13 +489,13 @@ mod tests {
         let mut old = new.clone();
         old.peers[1].address = addresses[2].to_string();
         let operator = directory.0.join("operator");
-        fs::create_dir(&operator).expect("the folder is ours");
+        fs::create_dir(&operator).expect("the test directory is writable");
         for name in ["ca.pem", "operator.pem", "operator.key"] {
             fs::copy(directory.0.join(name), operator.join(name)).expect("it is there");
         }
         for (own, other) in [(&old, &new), (&new, &old)] {
             let text = toml::to_string(other).expect("it can be written");
-            fs::write(operator.join("node-1.toml"), text).expect("the folder is ours");
+            fs::write(operator.join("node-1.toml"), text).expect("the test directory is writable");
             let client = client(own, &operator).expect("its certificate is there");
             let seen = client.inspect(NodeId(2), Duration::from_secs(20)).await;
             assert!(seen.is_ok(), "{seen:?}");

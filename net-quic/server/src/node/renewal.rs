@@ -169,7 +169,7 @@ pub(super) mod tests {
                 let _ = write!(text, "[[peer]]\nnode = {node}\naddress = \"{address}\"\n");
             }
             let file = directory.0.join("node-1.toml");
-            fs::write(&file, text).expect("the folder is ours");
+            fs::write(&file, text).expect("the test directory is writable");
             let config = Config::read(&file).expect("it is good");
             (directory, cluster, config)
         }
@@ -191,14 +191,14 @@ pub(super) mod tests {
     fn a_linked_directory_is_renewed_where_it_is() {
         let (directory, _, config) = TestDir::new("linked", &free_addresses(1));
         let (data, disk) = (directory.0.join("data-1"), directory.0.join("disk"));
-        fs::create_dir(&disk).expect("the folder is ours");
-        fs::rename(&data, disk.join("one")).expect("the folder is ours");
+        fs::create_dir(&disk).expect("the test directory is writable");
+        fs::rename(&data, disk.join("one")).expect("the test directory is writable");
         std::os::unix::fs::symlink("disk/one", &data).expect("nothing is there");
         renew(&config).expect("it is moved aside");
         assert!(disk.join("one.damaged-1/identity").exists());
         // The newly mounted disk is still empty.
-        fs::remove_dir_all(disk.join("one")).expect("the folder is ours");
-        fs::create_dir(disk.join("one")).expect("the folder is ours");
+        fs::remove_dir_all(disk.join("one")).expect("the test directory is writable");
+        fs::create_dir(disk.join("one")).expect("the test directory is writable");
         renew(&config).expect("there is nothing to move");
         // A retry after the group did not respond.
         renew(&config).expect("there is nothing to keep");
@@ -206,7 +206,7 @@ pub(super) mod tests {
         assert!(fs::read_link(&data).is_ok(), "the link is kept");
 
         // As if the disk were not mounted: the mount point exists and is empty.
-        fs::remove_dir_all(disk.join("one")).expect("the folder is ours");
+        fs::remove_dir_all(disk.join("one")).expect("the test directory is writable");
         let error = renew(&config).expect_err("the disk is not mounted");
         assert!(format!("{error:#}").contains("mount its disk"), "{error:#}");
         assert!(!disk.join("one").exists());
@@ -217,8 +217,8 @@ pub(super) mod tests {
     fn a_new_ext4_disk_in_place_of_the_directory_is_used_as_it_is() {
         let (directory, _, config) = TestDir::new("ext4", &free_addresses(1));
         let data = directory.0.join("data-1");
-        fs::remove_dir_all(&data).expect("the folder is ours");
-        fs::create_dir_all(data.join("lost+found")).expect("the folder is ours");
+        fs::remove_dir_all(&data).expect("the test directory is writable");
+        fs::create_dir_all(data.join("lost+found")).expect("the test directory is writable");
         // The second iteration is a retry after the group did not respond.
         for _ in 0..2 {
             renew(&config).expect("there is nothing to move");
@@ -232,7 +232,8 @@ pub(super) mod tests {
         let (directory, _, mut config) = TestDir::new("unmovable", &free_addresses(1));
         // The suffix would make the name too long.
         config.data = directory.0.join("d".repeat(250));
-        fs::rename(directory.0.join("data-1"), &config.data).expect("the folder is ours");
+        fs::rename(directory.0.join("data-1"), &config.data)
+            .expect("the test directory is writable");
         let error = format!("{:#}", renew(&config).expect_err("the name is too long"));
         assert!(error.contains("a subdirectory of it"), "{error}");
         assert!(config.data.join("identity").exists());

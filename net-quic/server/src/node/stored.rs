@@ -162,7 +162,7 @@ mod tests {
         assert!(error.to_string().contains("groups = 2"), "{error}");
         config.groups = 2;
         check_number(&config, []).expect("as at first");
-        std::fs::write(file(&config.data), "2 3\n").expect("the folder is ours");
+        std::fs::write(file(&config.data), "2 3\n").expect("the test directory is writable");
         let error = check_number(&config, []).expect_err("a digit has changed");
         assert!(
             error.to_string().contains("groups/number is damaged"),

@@ -365,7 +365,7 @@ pub(super) mod tests {
     async fn a_terminal_is_made_transparent() {
         let ssh = stand_in(TERMINAL);
         assert_clean(&ssh).await;
-        let directory = TempDir::new(&std::env::temp_dir(), "xtask-upload").expect("a folder");
+        let directory = TempDir::new(&std::env::temp_dir(), "xtask-upload").expect("a directory");
         let to = directory.path().join("program");
         let program: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
         let uploaded = ssh.upload_program(&program, to.to_str().expect("it is text"));
@@ -392,7 +392,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn the_limits_of_a_server_are_retried_and_other_errors_are_not() {
-        let directory = TempDir::new(&std::env::temp_dir(), "xtask-ssh").expect("a folder");
+        let directory = TempDir::new(&std::env::temp_dir(), "xtask-ssh").expect("a directory");
         let [count, log] = ["count", "log"].map(|name| directory.path().join(name));
         let dropped = "kex_exchange_identification: read: Connection reset by peer";
         let full =
@@ -409,7 +409,7 @@ pub(super) mod tests {
                 count.display()
             ));
             for log in [None, Some(log.as_path())] {
-                fs::write(&count, "").expect("the folder is ours");
+                fs::write(&count, "").expect("the test directory is writable");
                 match ssh.start("true", log).await {
                     Ok(_) => assert!(starts, "{error}"),
                     Err(failed) => {

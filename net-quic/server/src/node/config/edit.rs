@@ -140,7 +140,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("node.toml");
         for text in ["node = 1\njoins = \"new\"\n", "node = 1\n"] {
-            fs::write(&file, "joins = \"founds\"\n").expect("the folder is for such files");
+            fs::write(&file, "joins = \"founds\"\n").expect("the test directory is writable");
             write_in_place(&file, text.as_bytes()).expect("it is there");
             assert_eq!(fs::read_to_string(&file).expect("it is there"), text);
         }

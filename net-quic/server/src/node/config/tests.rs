@@ -19,7 +19,7 @@ address = "127.0.0.1:4700"
 
 fn read(name: &str, text: &str) -> anyhow::Result<Config> {
     let file = std::env::temp_dir().join(format!("xtask-{}-{name}.toml", std::process::id()));
-    fs::write(&file, text).expect("the folder is ours");
+    fs::write(&file, text).expect("the test directory is writable");
     let config = Config::read(&file);
     fs::remove_file(&file).expect("it is there");
     config
@@ -275,10 +275,10 @@ fn a_file_is_read_as_editors_save_it() {
         GOOD.replace('\n', "\r\n").into_bytes(),
         wide.flat_map(u16::to_le_bytes).collect(),
     ] {
-        fs::write(&file, bytes).expect("the folder is ours");
+        fs::write(&file, bytes).expect("the test directory is writable");
         assert_eq!(Config::read(&file).expect("it is good"), expected);
     }
-    fs::write(&file, b"algorithm = \"\xe4\"").expect("the folder is ours");
+    fs::write(&file, b"algorithm = \"\xe4\"").expect("the test directory is writable");
     let error = Config::read(&file).expect_err("Latin 1").to_string();
     assert!(error.contains("save the file as UTF-8"), "{error}");
     fs::remove_file(&file).expect("it is there");
@@ -308,7 +308,7 @@ fn keys_are_set_once_and_comments_stay() {
 fn nodes_are_listed_behind_all_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
-    fs::write(&file, GOOD.trim_end()).expect("the folder is ours");
+    fs::write(&file, GOOD.trim_end()).expect("the test directory is writable");
     let peers = [2, 3].map(|node| Peer {
         node,
         address: format!("db{node}:4700"),
@@ -322,7 +322,7 @@ fn nodes_are_listed_behind_all_others() {
 
     let (rest, _) = GOOD.split_once("[[peer]]").expect("it has one");
     let text = format!("peer = [{{ node = 1, address = \"127.0.0.1:4700\" }}]{rest}");
-    fs::write(&file, &text).expect("the folder is ours");
+    fs::write(&file, &text).expect("the test directory is writable");
     Config::read(&file).expect("it is good");
     set_and_list(&file, &joins, &peers).expect("an inline list can grow too");
     assert_eq!(Config::read(&file).expect("it is good").peers[1..], peers);
@@ -341,7 +341,7 @@ fn a_key_is_set_however_it_was_written() {
         format!("joins = “founds”{GOOD}"),
         GOOD.replacen("[identity]", "[joins]\nagain = 7\n[identity]", 1),
     ] {
-        fs::write(&file, &text).expect("the folder is ours");
+        fs::write(&file, &text).expect("the test directory is writable");
         Config::read(&file).expect(&text);
         rewrite(&file, &["joins"], &[]).expect("it can be set");
         set(&file, &again).expect("it is ours");
@@ -367,7 +367,7 @@ joins = {{
   again = 7,
 }}{rest}"#
     );
-    fs::write(&file, &text).expect("the folder is ours");
+    fs::write(&file, &text).expect("the test directory is writable");
     let before = Config::read(&file).expect("it is good");
     let values = [
         ("disk", "\"5\"".to_owned()),
