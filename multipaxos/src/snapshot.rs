@@ -21,6 +21,9 @@ const ROUNDS_MAX: u16 = 12_000;
 /// Rounds without progress after which the slots retained for a transfer may be reclaimed. All
 /// groups of a node share one write-ahead log, while the byte bound is per group.
 const RECLAIM_AFTER_ROUNDS: u16 = 300;
+/// A receiver makes no progress while its application restores the snapshot. Its log is therefore
+/// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
+const RESTORE_BYTES: u64 = 64 << 20;
 
 /// A log of up to this many bytes is always retained for a snapshot's receiver.
 const RETAINED_BYTES_MIN: usize = 16 << 20;
@@ -90,12 +93,14 @@ impl MultiPaxos {
     /// Lowers `covered` to retain the slots that follow a snapshot in transfer, until its receiver
     /// has caught up.
     fn needed_after(&self, covered: Index, rounds: u16) -> Index {
-        let moving = self.sending.iter().filter(|sending| sending.quiet < rounds);
+        let moving = self.sending.iter().filter(|sending| {
+            u64::from(sending.quiet / rounds) <= sending.manifest.size / RESTORE_BYTES
+        });
         let needed = moving.map(|sending| {
             let last = sending.reached.unwrap_or(sending.manifest.index);
             (last, sending.manifest.size)
         });
-        // Slots are held in memory, so retention is bounded. Once the first slots after the
+        // Retention is bounded, so that a slow receiver cannot fill the disk. Once the first slots after the
         // snapshot are trimmed, the others are useless to the receiver.
         let is_kept = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);

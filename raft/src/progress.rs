@@ -24,6 +24,9 @@ pub(crate) const ROUNDS_MAX: u16 = 12_000;
 /// After this many rounds without progress, the log retained for a transfer is released if the disk
 /// needs space. All groups of a node share one WAL, but the byte bound is per group.
 pub(crate) const RECLAIM_AFTER_ROUNDS: u16 = 300;
+/// A receiver makes no progress while its application restores the snapshot. Its log is therefore
+/// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
+const RESTORE_BYTES: u64 = 64 << 20;
 
 /// The replication state of one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -352,9 +355,11 @@ impl Progress {
     /// Returns the index after which the log must be retained for this follower, and the size of
     /// its snapshot. The index is the last one that it has, or will have once the snapshot is
     /// installed. `None` if it has no offered snapshot, or has made no progress for `rounds`
-    /// rounds.
+    /// rounds, or longer for a [large snapshot](RESTORE_BYTES).
     pub(crate) fn needs_log_after(&self, rounds: u16) -> Option<(Index, u64)> {
-        let offered = self.offered.as_ref().filter(|o| o.quiet < rounds)?;
+        let is_moving =
+            |o: &&Offered| u64::from(o.quiet / rounds) <= o.manifest.size / RESTORE_BYTES;
+        let offered = self.offered.as_ref().filter(is_moving)?;
         let last = if offered.is_installed {
             self.matched
         } else {
@@ -521,5 +526,28 @@ mod tests {
             progress.measure(COMMIT, 1 << 30);
         }
         assert_eq!(progress.pace(COMMIT), CATCH_UP_BYTES_MIN);
+    }
+
+    #[test]
+    fn the_log_is_retained_longer_for_a_follower_that_restores_a_larger_snapshot() {
+        let rounds_retained = |size| {
+            let mut progress = Progress::new(NodeId(2), COMMIT);
+            progress.needs_snapshot(Box::new(Manifest {
+                id: SnapshotId(1),
+                index: Index(10),
+                epoch: consensus_core::Epoch::of_term(1),
+                members: Default::default(),
+                coming: Vec::new(),
+                size,
+            }));
+            (0..).find(|round| {
+                let is_released = progress.needs_log_after(RECLAIM_AFTER_ROUNDS).is_none();
+                progress.tick(*round);
+                is_released
+            })
+        };
+        assert_eq!(rounds_retained(1 << 20), Some(300));
+        assert_eq!(rounds_retained(1 << 30), Some(17 * 300));
+        assert_eq!(rounds_retained(1 << 40), Some(ROUNDS_MAX.into()));
     }
 }

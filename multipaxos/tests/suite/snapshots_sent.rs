@@ -20,6 +20,11 @@ struct Sending {
 
 impl Sending {
     fn start(options: Options) -> Self {
+        Self::with_size(options, 0)
+    }
+
+    /// Like [`start`](Self::start), with snapshots of `size` bytes.
+    fn with_size(options: Options, size: u64) -> Self {
         let mut cluster = Cluster::new(3, options);
         cluster.run(1000 * MILLISECOND);
         let leader = cluster.leaders()[0];
@@ -31,7 +36,7 @@ impl Sending {
             epoch: cluster.status(leader).promised.into(),
             members: members(&[1, 2, 3]),
             coming: Vec::new(),
-            size: 0,
+            size,
         };
         let mut sending = Self {
             cluster,
@@ -179,7 +184,23 @@ fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
     assert_eq!(sending.cluster.status(leader).base, second.index);
 }
 
-/// Slots are retained in memory for a snapshot in transfer. Once that reaches its bound, nothing
+/// A replica makes no progress while it restores a snapshot.
+#[test]
+fn the_slots_are_retained_longer_for_a_larger_snapshot() {
+    for (size, is_retained) in [(1 << 20, false), (1 << 30, true)] {
+        let mut sending = Sending::with_size(keeps_nothing(), size);
+        let leader = sending.leader;
+        sending.cluster.cut(leader, sending.behind);
+        sending.commit(4, "b");
+        sending.cluster.run(60_000 * MILLISECOND);
+        let last = sending.cluster.written(leader);
+        sending.cluster.input(leader, Input::Reclaim(last.next()));
+        let base = sending.cluster.status(leader).base;
+        assert_eq!(base == sending.first.index, is_retained, "{size} bytes");
+    }
+}
+
+/// Slots are retained for a snapshot in transfer. Once that reaches its bound, nothing
 /// more is retained for that snapshot.
 #[test]
 fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever() {
