@@ -203,12 +203,15 @@ fn draw_transport(cluster: &Cluster, limits: &mut net_quic::Limits) {
     limits.queue_bytes = cluster.pick(&[256 << 10, limits.queue_bytes]);
 }
 
+/// Applies the options of the command line.
+type Adjust<Options> = Box<dyn Fn(&mut Options)>;
+
 struct Program<A: Runnable> {
     starter: Starter<A>,
     has_store: bool,
     members: Members,
     options: A::Options,
-    adjust: Box<dyn Fn(&mut A::Options)>,
+    adjust: Adjust<A::Options>,
 }
 
 impl<A: Runnable> Program<A> {
