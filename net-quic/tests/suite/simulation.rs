@@ -1,4 +1,5 @@
 //! The whole-node simulator itself: replay, its model of a disk, and the failures that it reports.
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use consensus_core::{

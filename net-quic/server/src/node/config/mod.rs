@@ -61,7 +61,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 /// ```
 ///
 /// Relative paths are resolved against the file's directory. A running node rereads the file on
-/// SIGHUP; see [`reload`](super::reload) for the settings that then take effect.
+/// SIGHUP; see `reload` for the settings that then take effect.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
