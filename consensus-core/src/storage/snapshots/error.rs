@@ -47,15 +47,6 @@ pub enum SnapshotError {
         /// The cluster named in the file.
         found: String,
     },
-    /// The file is [not self-contained](SnapshotId::is_self_contained), so it is no backup.
-    #[error(
-        "{} is valid only with its node's log and state on disk; use a backup",
-        file.display()
-    )]
-    NotSelfContained {
-        /// The file.
-        file: PathBuf,
-    },
     /// The write was cancelled. No partial file is left.
     #[error("{} was not finished: its node has stopped", file.display())]
     Stopped {
@@ -84,6 +75,15 @@ pub enum SnapshotError {
         file: PathBuf,
         /// The operating system's error message.
         reason: String,
+    },
+    /// The file is [not self-contained](SnapshotId::is_self_contained), so it is no backup.
+    #[error(
+        "{} is valid only with its node's log and state on disk; use a backup",
+        file.display()
+    )]
+    NotSelfContained {
+        /// The file.
+        file: PathBuf,
     },
 }
 
