@@ -462,7 +462,8 @@ mod tests {
     /// Containers that share a volume race in the same way, and all have process ID 1.
     #[test]
     fn threads_that_create_the_same_directory_concurrently_get_one_cluster() {
-        let dir = std::env::temp_dir().join(format!("net-quic-at-once-{}", std::process::id()));
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("cluster");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
         let barrier = Barrier::new(8);
         thread::scope(|scope| {
@@ -476,13 +477,13 @@ mod tests {
                 });
             }
         });
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     /// Shell completion appends a slash to directory names.
     #[test]
     fn a_directory_with_a_trailing_slash_is_created() {
-        let parent = std::env::temp_dir().join(format!("net-quic-slash-{}", std::process::id()));
+        let temp = tempfile::tempdir().unwrap();
+        let parent = temp.path().join("parent");
         let named = parent.join("cluster/");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
         let cluster = ClusterDir::open_or_create(&named, &addresses).unwrap();
@@ -496,6 +497,5 @@ mod tests {
         assert!(!created.unwrap());
         assert_eq!(fs::read(named.join("ca.pem")).unwrap(), before);
         assert_eq!(names().count(), 1);
-        fs::remove_dir_all(&parent).unwrap();
     }
 }

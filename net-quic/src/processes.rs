@@ -19,6 +19,7 @@ use std::{
         atomic::{AtomicU32, Ordering::Relaxed},
     },
 };
+use tempfile::TempDir;
 
 /// Ports below the ephemeral range, which starts at 32,768 on Linux.
 const NON_EPHEMERAL_PORTS: Range<u32> = 10_000..32_000;
@@ -138,6 +139,8 @@ pub struct Processes {
     dir: PathBuf,
     addresses: String,
     running: Mutex<SortedMap<NodeId, Child>>,
+    /// The parent of `dir`, unless the caller chose it.
+    temp: Option<TempDir>,
 }
 
 impl Processes {
@@ -153,19 +156,22 @@ impl Processes {
             dir,
             addresses: addresses.join(","),
             running: Mutex::default(),
+            temp: None,
         }
     }
 
-    /// Creates a cluster in the temporary directory, and starts all nodes. `test` makes the
-    /// directory's name unique.
+    /// Creates a cluster in the temporary directory, and starts all nodes. `test` becomes part of
+    /// the directory's name.
     ///
     /// # Panics
-    /// If a process cannot be started.
+    /// If the directory cannot be created, or a process cannot be started.
     #[must_use]
     pub fn start(example: PathBuf, test: &str, nodes: u16) -> Self {
         let name = example.file_name().unwrap_or_default().to_string_lossy();
-        let name = format!("{name}-{test}-{}", std::process::id());
-        let processes = Self::new(example, std::env::temp_dir().join(name), nodes);
+        let temp = TempDir::with_prefix(format!("{name}-{test}-"));
+        let temp = temp.expect("the temporary directory is writable");
+        let mut processes = Self::new(example, temp.path().join("cluster"), nodes);
+        processes.temp = Some(temp);
         (1..=nodes).for_each(|node| processes.run(NodeId(node)));
         processes
     }

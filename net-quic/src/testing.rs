@@ -9,11 +9,10 @@ use consensus_core::{Index, NodeId, StateMachine, runtime::NodeError, storage::w
 use futures_util::FutureExt as _;
 use std::{
     collections::BTreeMap,
-    fmt, fs,
-    path::PathBuf,
-    thread,
+    fmt, thread,
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 use tokio::{
     runtime::{Builder, Runtime},
     task::unconstrained,
@@ -85,7 +84,8 @@ type NewState<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 /// commands.
 pub struct TestCluster<A: LogProtocol, S> {
     dir: ClusterDir,
-    path: PathBuf,
+    /// Removed after `drop` has closed the disks.
+    _temp: TempDir,
     state: Box<NewState<S>>,
     nodes: BTreeMap<NodeId, ReplicaNode<A>>,
     /// `None` only during `drop`.
@@ -114,10 +114,9 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         nodes: u16,
         state: impl Fn(&ClusterDir, NodeId) -> S + Send + Sync + 'static,
     ) -> Self {
-        // Use a random name, because containers that share this directory often have equal process
-        // IDs.
-        let name = format!("test-cluster-{:016x}", rand::random::<u64>());
-        let path = std::env::temp_dir().join(name);
+        let temp =
+            TempDir::with_prefix("test-cluster-").expect("the temporary directory is writable");
+        let path = temp.path().join("cluster");
         let dir = ClusterDir::open_or_create(&path, &free_addresses(nodes.into()))
             .expect("the temporary directory is writable");
         let runtime = Builder::new_multi_thread()
@@ -126,7 +125,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             .build();
         let mut cluster = Self {
             dir: dir.with_snapshot_every(SNAPSHOT_BYTES),
-            path,
+            _temp: temp,
             state: Box::new(state),
             nodes: BTreeMap::new(),
             runtime: Some(runtime.expect("the system has threads left")),
@@ -299,7 +298,7 @@ impl<A: LogProtocol, S> Drop for TestCluster<A, S> {
         // runtime's shutdown inside a task.
         let ending = thread::spawn(|| runtime.map(|runtime| runtime.shutdown_timeout(ENDS_WITHIN)));
         let _ = ending.join();
-        let _ = fs::remove_dir_all(&self.path);
+
         if !failures.is_empty() {
             let failures = failures.join("\n");
             // A second panic would abort the process, and all other tests with it.

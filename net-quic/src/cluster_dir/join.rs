@@ -385,7 +385,8 @@ mod tests {
     /// For example, the disk was full.
     #[test]
     fn an_interrupted_format_is_repeated_by_the_next_call() {
-        let dir = std::env::temp_dir().join(format!("net-quic-join-{}", std::process::id()));
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
         let data = dir.join("data-4");
         let full = make_disk(&data, |dir| {
             fs::create_dir_all(dir).unwrap();
@@ -398,8 +399,7 @@ mod tests {
         assert!(matches!(full, Err(JoinError::Format(_))), "{full:?}");
         assert!(!data.exists());
         make_disk(&data, |dir| node::init(dir, ClusterId(7), NodeId(4))).unwrap();
-        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
         assert!(data.join("identity").exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -299,7 +299,8 @@ mod tests {
     /// Uses tokio's paused clock, so hours pass instantly.
     #[tokio::test(start_paused = true)]
     async fn a_running_process_reloads_new_keys_and_later_revocation_lists() {
-        let dir = std::env::temp_dir().join(format!("net-quic-gains-{}", std::process::id()));
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
         let (role, authority) = (Role::Client, ClusterCa::load(&dir).unwrap());
         let (certificate, key) = cluster.files(role);
@@ -367,6 +368,5 @@ mod tests {
         let new = new.unwrap();
         new.save(&certificate, &key).unwrap();
         until(&|used| used.chain() == new.chain()).await;
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -250,8 +250,8 @@ mod tests {
     /// Nothing was applied since the previous backup, so its snapshot would normally be reused.
     #[tokio::test]
     async fn a_snapshot_that_the_disk_has_damaged_since_is_not_backed_up() {
-        let dir = format!("net-quic-rotten-{}", std::process::id());
-        let dir = std::env::temp_dir().join(dir);
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();
@@ -268,14 +268,13 @@ mod tests {
         let again = node.backup(&file).await.unwrap();
         assert!(again.manifest().index >= first.manifest().index);
         node.shutdown().await.unwrap();
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     /// A backup over a slow link finishes later than a local one.
     #[tokio::test]
     async fn a_state_stays_until_the_last_of_its_backups_has_read_it() {
-        let dir = format!("net-quic-twice-{}", std::process::id());
-        let dir = std::env::temp_dir().join(dir);
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();
@@ -305,15 +304,14 @@ mod tests {
             all as usize
         );
         node.shutdown().await.unwrap();
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     /// A node with a newer snapshot is healthy, so the error must not tell the operator to repair
     /// it.
     #[tokio::test]
     async fn a_state_that_is_gone_asks_for_another_backup() {
-        let dir = format!("net-quic-outdated-{}", std::process::id());
-        let dir = std::env::temp_dir().join(dir);
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();
@@ -321,6 +319,5 @@ mod tests {
         let error = read.await.unwrap_err().to_string();
         assert!(error.ends_with("take the backup again"), "{error}");
         node.shutdown().await.unwrap();
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -239,17 +239,15 @@ impl MemberDisks {
 mod tests {
     use super::*;
     use consensus_core::storage::wal::RealFileSystem;
-    use std::fs;
+    use tempfile::TempDir;
 
     const THREE: NodeId = NodeId(3);
     const OLD: Option<DiskId> = Some(DiskId(7));
     const NEW: Option<DiskId> = Some(DiskId(8));
 
     /// A `groups` directory that does not exist yet.
-    fn directory(name: &str) -> DataDirectory {
-        let dir = format!("disks-met-{name}-{}", std::process::id());
-        let dir = std::env::temp_dir().join(dir);
-        let _ = fs::remove_dir_all(&dir);
+    fn directory(parent: &TempDir) -> DataDirectory {
+        let dir = parent.path().join("groups");
         let files = Arc::new(RealFileSystem);
         DataDirectory { files, dir }
     }
@@ -326,7 +324,8 @@ mod tests {
     #[test]
     fn a_member_offline_at_bootstrap_has_the_disk_with_which_it_returns() {
         for back in [OLD, NEW] {
-            let groups = directory("back");
+            let temp = TempDir::new().unwrap();
+            let groups = directory(&temp);
             let met = read(&groups);
             meet(&met, OLD);
             found(&met, 1, None);
@@ -342,13 +341,13 @@ mod tests {
                 met.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| NEW);
                 assert_eq!(takes(&met, 1), [back == OLD, back == NEW]);
             }
-            fs::remove_dir_all(&groups.dir).unwrap();
         }
     }
 
     #[test]
     fn the_disk_of_a_member_that_returns_before_the_group_starts_is_recorded() {
-        let groups = directory("start");
+        let temp = TempDir::new().unwrap();
+        let groups = directory(&temp);
         let starts = |met: &PeerDisks, connected: Option<DiskId>| {
             met.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| connected)
         };
@@ -358,6 +357,5 @@ mod tests {
         let met = read(&groups);
         assert!(!starts(&met, NEW), "it is known");
         assert_eq!(takes(&met, 1), [true, false]);
-        fs::remove_dir_all(&groups.dir).unwrap();
     }
 }

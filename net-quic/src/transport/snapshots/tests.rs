@@ -59,10 +59,11 @@ fn manifest() -> Manifest {
     }
 }
 
-fn transfers(name: &str) -> SnapshotTransfers {
-    let dir = std::env::temp_dir().join(format!("transfers-{name}-{}", std::process::id()));
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir, CLUSTER).unwrap();
-    std::fs::remove_dir_all(dir).unwrap();
+/// Transfers whose directory does not exist, for tests that write no snapshot.
+fn detached_transfers() -> SnapshotTransfers {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     SnapshotTransfers {
         group: GroupId(0),
         store: Arc::new(store),
@@ -91,7 +92,7 @@ fn names(dir: &Path) -> Vec<String> {
 /// kept preempting each other, and neither completed.
 #[test]
 fn of_two_snapshots_under_one_epoch_the_first_arrives() {
-    let transfers = transfers("two");
+    let transfers = detached_transfers();
     let (one, other) = (SnapshotId(1), SnapshotId(2));
     let first = transfers.turn(Epoch::of_term(3), one).unwrap();
     assert!(transfers.turn(Epoch::of_term(3), other).is_err());
@@ -102,7 +103,7 @@ fn of_two_snapshots_under_one_epoch_the_first_arrives() {
 
 #[test]
 fn the_same_snapshot_comes_again_and_takes_its_own_place() {
-    let transfers = transfers("same");
+    let transfers = detached_transfers();
     let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
     let again = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
     assert!(first.is_over() && !again.is_over());
@@ -113,7 +114,7 @@ fn the_same_snapshot_comes_again_and_takes_its_own_place() {
 
 #[test]
 fn a_later_leaders_snapshot_goes_before_and_an_earlier_ones_is_refused() {
-    let transfers = transfers("later");
+    let transfers = detached_transfers();
     let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
     let later = transfers.turn(Epoch::of_term(4), SnapshotId(2)).unwrap();
     assert!(first.is_over() && !later.is_over());
@@ -132,8 +133,9 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
     let one = endpoint(&authority, 1, limits);
     let two = endpoint(&authority, 2, Limits::default());
     one.set_members([(NodeId(2), two.local_address().unwrap())].into());
-    let dir = std::env::temp_dir().join(format!("transfers-turn-{}", std::process::id()));
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir, CLUSTER).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
     let manifest = manifest.unwrap();
     let transfers = one.transfers(GroupId(0), store, SnapshotReports::default());
@@ -150,14 +152,14 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
     assert!(matches!(sent, Err(BulkError::Queued(_))), "{sent:?}");
     transfers.end(NodeId(2), manifest.id, &sent);
     assert_eq!(transfers.state().status.failed, 0);
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Regression test: over a slow link, the snapshots for all groups of a returning node exhausted
 /// the connection's flow control window, and the node missed its leaders' heartbeats.
 #[tokio::test]
 async fn snapshots_that_do_not_move_leave_room_for_messages() {
-    let dir = std::env::temp_dir().join(format!("transfers-room-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let [one, two] = &connected([1, 2]).await;
     let sender = kept_in(&dir.join("two"), two);
     let connection = connection(&sender, NodeId(1)).await;
@@ -194,7 +196,6 @@ async fn snapshots_that_do_not_move_leave_room_for_messages() {
     peers.flush();
     let arrived = timeout(Duration::from_secs(20), heard.0.notified());
     assert!(arrived.await.is_ok(), "the message waits for the snapshots");
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Verifying a large snapshot takes longer than the sender waits for a response, and the connection
@@ -209,7 +210,8 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     let one = endpoint(&authority, 1, limits);
     let two = endpoint(&authority, 2, Limits::default());
     one.set_members([(NodeId(2), two.local_address().unwrap())].into());
-    let dir = std::env::temp_dir().join(format!("transfers-verified-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let open = |name| SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(name), CLUSTER);
     let store = open("one").unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
@@ -235,7 +237,6 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     };
     assert!(sent.is_ok(), "{sent:?}");
     assert_eq!(receiver.status().received, 1);
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Regression test: a restarted replica had to wait until the whole snapshot had been sent to its
@@ -251,7 +252,8 @@ async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
     let one = endpoint(&authority, 1, limits);
     let two = endpoint(&authority, 2, Limits::default());
     one.set_members([(NodeId(2), two.local_address().unwrap())].into());
-    let dir = std::env::temp_dir().join(format!("transfers-next-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let sender = kept_in(&dir.join("one"), &one);
     let state = std::iter::once(Bytes::from(vec![7; 256 << 10]));
     let manifest = sender.store.keep(&manifest(), state).unwrap();
@@ -282,13 +284,13 @@ async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
         }
         () = restarted => {}
     }
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Otherwise a leader with a full disk could transfer leadership to another full node.
 #[tokio::test]
 async fn nodes_say_whether_their_disks_have_room_and_older_ones_do_not_know() {
-    let dir = std::env::temp_dir().join(format!("transfers-space-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let [one, two, three, four] = &connected([1, 2, 3, 4]).await;
     let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
     transfers(two, "two").tell_room(|| false);
@@ -307,17 +309,17 @@ async fn nodes_say_whether_their_disks_have_room_and_older_ones_do_not_know() {
     let _ = other.ask_room([NodeId(4)]).await;
     let again = other.ask_room([NodeId(4)]).now_or_never();
     assert_eq!(again, Some([(NodeId(4), None)].into()), "it is asked again");
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// For example after a leader change, when no other offer replaces the partial snapshot.
 #[tokio::test]
 async fn what_has_arrived_of_a_snapshot_goes_once_the_log_has_caught_up() {
-    let dir = std::env::temp_dir().join(format!("transfers-leftover-{}", std::process::id()));
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir, CLUSTER).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     let transfers = Arc::new(SnapshotTransfers {
         store: Arc::new(store),
-        ..transfers("unused")
+        ..detached_transfers()
     });
     let manifest = Manifest {
         size: 100,
@@ -331,16 +333,15 @@ async fn what_has_arrived_of_a_snapshot_goes_once_the_log_has_caught_up() {
     transfers.follow(move || Index(reached.load(Relaxed)));
     assert!(transfers.is_left().await);
     assert!(transfers.status().receiving.is_some());
-    assert_eq!(names(&dir).len(), 1);
+    assert_eq!(names(dir).len(), 1);
     applied.store(manifest.index.0, Relaxed);
     assert!(!transfers.is_left().await);
     assert_eq!(transfers.status().receiving, None);
-    assert_eq!(names(&dir), [""; 0]);
+    assert_eq!(names(dir), [""; 0]);
     // Another offer replaced the transfer, but its file could not be created.
     transfers.arrived(NodeId(1), &manifest, 0);
     assert!(!transfers.is_left().await);
     assert_eq!(transfers.status().receiving, None);
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Starts endpoints, and connects the first to all others.
@@ -380,9 +381,10 @@ async fn connection(transfers: &SnapshotTransfers, to: NodeId) -> quinn::Connect
 /// other peers logged a lost snapshot.
 #[tokio::test]
 async fn an_answer_that_is_no_longer_awaited_is_no_lost_snapshot() {
-    let dir = std::env::temp_dir().join(format!("transfers-unawaited-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let [_one, two] = &connected([1, 2]).await;
-    let connection = connection(&kept_in(&dir, two), NodeId(1)).await;
+    let connection = connection(&kept_in(dir, two), NodeId(1)).await;
     let warnings: Arc<AtomicU64> = Arc::default();
     let _logged = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
@@ -395,13 +397,13 @@ async fn an_answer_that_is_no_longer_awaited_is_no_lost_snapshot() {
     let second = ask().await;
     assert!(matches!(second, Err(BulkError::Refused(_))));
     assert_eq!(warnings.load(Relaxed), 0);
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Nodes of the previous release reject an unknown query, as does a node without the group.
 #[tokio::test]
 async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_among_older_ones() {
-    let dir = std::env::temp_dir().join(format!("transfers-limit-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let [one, two] = &connected([1, 2]).await;
     let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
     let joins = transfers(one, "one");
@@ -422,14 +424,14 @@ async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_
     waiting.await.unwrap();
     inbound.receive(NodeId(2), 3, 1).await;
     assert_eq!((arrived.try_recv(), arrived.try_recv()), (Ok(2), Ok(3)));
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// A multi-group node rejects the query until its application has started the group, and all nodes
 /// may start together.
 #[tokio::test]
 async fn a_node_that_has_refused_is_asked_again_when_it_runs_the_group() {
-    let dir = std::env::temp_dir().join(format!("transfers-cold-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let [one, two] = &connected([1, 2]).await;
     let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
     let joins = transfers(one, "one");
@@ -453,13 +455,13 @@ async fn a_node_that_has_refused_is_asked_again_when_it_runs_the_group() {
     founds.confirm();
     assert_eq!(joins.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
     assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, Some(7));
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Two initial members may start together long after the others.
 #[tokio::test]
 async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
-    let dir = std::env::temp_dir().join(format!("transfers-founders-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let [one, two, three] = &connected([1, 2, 3]).await;
     let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
     let known = |is_known| Arc::new(SessionLimit::new(Arc::new(7.into()), is_known));
@@ -470,7 +472,6 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let (sender, _arrived) = mpsc::unbounded_channel();
     limit.admit(Arrivals(sender)).receive(NodeId(2), 1, 1).await;
     assert_eq!(founds.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[derive(Clone)]

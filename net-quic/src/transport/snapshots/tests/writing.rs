@@ -7,7 +7,8 @@ use super::*;
 async fn no_state_is_written_after_the_end_of_its_replica() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = endpoint(&authority, 1, Limits::default());
-    let dir = std::env::temp_dir().join(format!("transfers-ended-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let directory = |group: GroupId| dir.join(group.0.to_string());
     let keep = |group, chunk: Box<dyn FnOnce() -> Bytes + Send>| {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory(group), CLUSTER);
@@ -54,7 +55,6 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
     for transfers in writing {
         blocking(move || transfers.wait_until_written()).await;
     }
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Makes enough groups hang in their snapshots to occupy every slot. They resume when the result is
@@ -82,10 +82,11 @@ async fn hanging(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender
 #[tokio::test]
 async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_groups() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let dir = std::env::temp_dir().join(format!("transfers-hang-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     for have_ended in [true, false] {
         let endpoint = endpoint(&authority, 1, Limits::default());
-        let _held = hanging(&endpoint, &dir).await;
+        let _held = hanging(&endpoint, dir).await;
         let other = kept_by(GroupId(9), &dir.join("other"), &endpoint);
         let mut keeps = other.keeps.subscribe();
         let chunks = Chunks::new(std::iter::once(Bytes::from_static(b"state")));
@@ -101,8 +102,6 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
         assert_eq!(other.status().kept, 1);
         std::fs::remove_dir_all(dir.join("other")).unwrap();
     }
-    // The hung snapshots resume now, and may still write.
-    let _ = std::fs::remove_dir_all(dir);
 }
 
 /// Regression test: every snapshot of a large database was reported as hung.
@@ -121,7 +120,7 @@ async fn a_state_that_is_copied_before_its_first_chunk_comes_does_not_hang() {
 /// No blocking thread may be available, and the state machine would be blamed for the delay.
 #[test]
 fn a_replica_that_writes_no_snapshot_ends_without_waiting() {
-    let transfers = Arc::new(transfers("idle"));
+    let transfers = Arc::new(detached_transfers());
     assert!(transfers.end_writing().now_or_never().is_some());
     assert!(transfers.write(|_| ()).is_none());
 }
@@ -132,11 +131,12 @@ fn a_replica_that_writes_no_snapshot_ends_without_waiting() {
 async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = endpoint(&authority, 1, Limits::default());
-    let dir = std::env::temp_dir().join(format!("transfers-late-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let (begun, mut begins) = mpsc::unbounded_channel();
     let mut starts = Vec::new();
     for _ in 0..2 {
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir, CLUSTER).unwrap();
+        let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
         let transfers = endpoint.transfers(GroupId(0), store, SnapshotReports::default());
         let (begun, (release, waits)) = (begun.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
@@ -150,7 +150,7 @@ async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
         starts.push((transfers, release));
     }
     let whole = || {
-        let mut names = names(&dir);
+        let mut names = names(dir);
         names.retain(|name| name.ends_with(".snapshot"));
         names.len()
     };
@@ -163,9 +163,8 @@ async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
         blocking(move || ended.wait_until_written()).await;
         assert_eq!(whole(), has);
     }
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir, CLUSTER).unwrap();
+    let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     assert_eq!((store.manifests().len(), store.damage().len()), (1, 0));
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// The next incarnation, or someone moving the directory, may be using it.
@@ -177,8 +176,9 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
     runtime.unwrap().block_on(async {
         let authority = ClusterCa::generate(CLUSTER).unwrap();
         let endpoint = endpoint(&authority, 1, Limits::default());
-        let dir = std::env::temp_dir().join(format!("transfers-retired-{}", std::process::id()));
-        let transfers = kept_in(&dir, &endpoint);
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let transfers = kept_in(dir, &endpoint);
         let (keeper, mut keeps) = (Keeper(Arc::clone(&transfers)), transfers.keeps.subscribe());
         for number in 1..=3 {
             let (id, index) = (SnapshotId(number.into()), Index(number));
@@ -196,11 +196,10 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
         let left_by = async |number| {
             keeper.rests_on(SnapshotId(number));
             tokio::task::spawn_blocking(|| ()).await.unwrap();
-            names(&dir).len()
+            names(dir).len()
         };
         assert_eq!(left_by(2).await, 2);
         transfers.stop_writing();
         assert_eq!(left_by(3).await, 2);
-        std::fs::remove_dir_all(dir).unwrap();
     });
 }
