@@ -1,8 +1,9 @@
 //! Assembles a replica from its protocol, service, snapshot store and status sources.
 
 use super::{
-    Calls, GROUP, LogProtocol, RunningNode, StartError,
+    GROUP, LogProtocol, RunningNode, StartError,
     backup::Backups,
+    calls::Calls,
     checksums::{self, Checksums},
     directory::DataDirectory,
     disk_state::{self, OpenedLog},
@@ -15,7 +16,10 @@ use super::{
 use super::{monitor, readiness::RequiredPeers};
 use crate::{
     Endpoint,
-    transport::snapshots::{Keeper, SnapshotTransfers},
+    transport::{
+        snapshots::{Keeper, SnapshotTransfers},
+        tenancy::Tenancy,
+    },
 };
 use consensus_core::{
     Boot, Contract, GroupId, Index, Lsn, Members, NodeId, StateMachine,
@@ -76,8 +80,7 @@ pub(super) struct NodeContext {
     pub(super) address: SocketAddr,
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) report: wal::Report,
-    /// The node has only this replica, and stops with it.
-    pub(super) is_single_group: bool,
+    pub(super) tenancy: Tenancy,
     /// The node exchanges liveness probes with its peers, without which no group may quiesce.
     pub(super) has_liveness_probes: bool,
     pub(super) awake: runtime::AwakeGroups,
@@ -137,7 +140,7 @@ impl Assembly {
             address,
             endpoint,
             report,
-            is_single_group,
+            tenancy,
             has_liveness_probes,
             awake,
             #[cfg(feature = "monitor")]
@@ -192,11 +195,11 @@ impl Assembly {
             transport: AnyTransport(transport),
         };
         let mut context = runtime::Context::default();
-        context.rests_after = has_liveness_probes.then_some(match is_single_group {
-            true => QUIESCE_AFTER,
-            false => HOSTED_QUIESCE_AFTER,
+        context.rests_after = has_liveness_probes.then_some(match tenancy {
+            Tenancy::Dedicated => QUIESCE_AFTER,
+            Tenancy::Shared => HOSTED_QUIESCE_AFTER,
         });
-        context.among = (!is_single_group).then_some(&awake);
+        context.among = tenancy.is_shared().then_some(&awake);
         context.own_disk = Some(self.own_disk);
         context.records = Some(&self.records);
         let running = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
@@ -266,7 +269,7 @@ impl Assembly {
         let node = RunningNode {
             running,
             endpoint,
-            is_single_group,
+            tenancy,
             address,
             boot,
             disk: self.own_disk.id(),

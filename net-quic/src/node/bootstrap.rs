@@ -167,20 +167,16 @@ pub(super) struct Confirmations {
 impl Confirmations {
     /// Reads the file, or creates it if the log `is_blank`. Must be called before the node learns
     /// any disk from a peer: until then the known disks are those that the operator has `named`.
-    /// `others` are the other initial members, if the node has only one group.
     ///
     /// Returns None if no replica has to wait. Blocks on the disk.
     pub(super) fn open(
         directory: &DataDirectory,
         is_blank: bool,
         named: BTreeSet<NodeId>,
-        others: Option<&BTreeSet<NodeId>>,
     ) -> Result<Option<Arc<Self>>, StartError> {
         let record = match Record::read(directory)? {
             Some(record) => record,
-            None if !is_blank || others.is_some_and(|others| others.is_subset(&named)) => {
-                return Ok(None);
-            }
+            None if !is_blank => return Ok(None),
             None => {
                 let record = Record {
                     named,

@@ -3,7 +3,7 @@
 #[cfg(feature = "monitor")]
 use super::monitor;
 use super::{backup::Backups, inspect, participation::Participation, trace};
-use crate::{Endpoint, Gateway, HostAddress, backup::BackupError};
+use crate::{Endpoint, Gateway, HostAddress, backup::BackupError, transport::tenancy::Tenancy};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, Index, NodeId, Sequence,
@@ -58,20 +58,19 @@ pub(super) struct Calls {
 // Not generic over the protocol, so it is compiled once, in this crate.
 impl Calls {
     /// Starts serving clients.
-    pub(super) fn serve(self, endpoint: &Endpoint, status_source: &Arc<inspect::StatusSource>) {
-        let status_source = Arc::clone(status_source);
-        endpoint.serve(self, move || status_source.text());
-    }
-
-    /// Starts serving the clients of this group on a host.
-    pub(super) fn serve_group(
+    pub(super) fn serve(
         self,
         endpoint: &Endpoint,
+        tenancy: Tenancy,
         status_source: &Arc<inspect::StatusSource>,
     ) {
         let (group, watch) = (self.group, self.watch.clone());
         let status_source = Arc::clone(status_source);
-        endpoint.serve_group(group, self, move || status_source.text(), watch);
+        let inspect = move || status_source.text();
+        match tenancy {
+            Tenancy::Dedicated => endpoint.serve(self, inspect),
+            Tenancy::Shared => endpoint.serve_group(group, self, inspect, watch),
+        }
     }
 }
 

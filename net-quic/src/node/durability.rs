@@ -65,9 +65,10 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    /// Whether no group has ever written a record.
-    pub(super) fn is_blank(&self) -> bool {
-        self.lasts.values().all(|last| *last == Lsn::ZERO)
+    /// The groups that have ever written a record.
+    pub(super) fn logged(&self) -> Vec<GroupId> {
+        let logged = self.lasts.iter().filter(|(_, last)| **last > Lsn::ZERO);
+        logged.map(|(group, _)| *group).collect()
     }
 }
 

@@ -8,10 +8,9 @@
 use super::{
     GROUP, StartError, bootstrap,
     directory::{DataDirectory, is_tombstone},
-    host::{DiskLookup, PeerDisks},
 };
 use crate::Endpoint;
-use consensus_core::platform;
+
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, Members, NodeId,
     runtime::Runnable,
@@ -21,16 +20,12 @@ use consensus_core::{
         wal::{FileSystem, OpenError, RealFileSystem},
     },
 };
-use std::time::Duration;
+
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::time::timeout;
-
-/// How often a failed write of the peers' disk IDs is retried.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The protocol and initial members that the caller passed to this start.
 #[derive(Clone, Debug)]
@@ -47,12 +42,6 @@ pub(super) struct BootstrapFile {
     /// A mismatch between the file and this start. It is fatal only if the node has written
     /// records.
     contradiction: Option<StartError>,
-    /// A host's groups have different initial members, so it records the disks of all its peers.
-    is_host: bool,
-    /// The last attempt to save newly learned disk IDs failed.
-    has_failed_write: bool,
-    /// On a host: the registry to notify of new disks, and a lookup of the connected peers' disks.
-    met: Option<(Arc<PeerDisks>, DiskLookup)>,
 }
 
 /// The state of a replica's disk after its log has been opened.
@@ -104,27 +93,20 @@ impl BootstrapFile {
                 dir: directory.dir.clone(),
                 founding,
                 contradiction,
-                is_host: false,
-                has_failed_write: false,
-                met: None,
             }),
         }
     }
 
-    /// Reads the file in which a host records its peers' disks.
+    /// Reads the file without comparing it with a start.
     ///
     /// # Errors
     /// If the file cannot be read.
-    pub(super) fn of_host(files: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, StartError> {
-        let founding = Founding::read(&*files, dir)?.unwrap_or_default();
+    pub(super) fn read(directory: &DataDirectory) -> Result<Self, StartError> {
         Ok(Self {
-            files,
-            dir: dir.to_owned(),
-            founding,
+            files: Arc::clone(&directory.files),
+            dir: directory.dir.clone(),
+            founding: Founding::read(&*directory.files, &directory.dir)?.unwrap_or_default(),
             contradiction: None,
-            is_host: true,
-            has_failed_write: false,
-            met: None,
         })
     }
 
@@ -138,10 +120,11 @@ impl BootstrapFile {
         &self.founding.disks
     }
 
-    /// Passes the recorded disk IDs to `endpoint`, for admission and for confirming bootstrap.
+    /// Passes the recorded disk IDs to `endpoint`, for ranking competing disks and for confirming
+    /// bootstrap.
     pub(super) fn announce_disks_to(&self, endpoint: &Endpoint) {
         let known = self.known();
-        endpoint.set_bootstrap_disks(&known);
+        endpoint.set_first_disks(&known);
         endpoint.bootstrap().record(&known);
     }
 
@@ -164,20 +147,6 @@ impl BootstrapFile {
     /// Whether the last replica was removed from this node, and none has been started since.
     pub(super) fn is_tombstone(&self) -> bool {
         is_tombstone(&self.founding)
-    }
-
-    /// Validates the start and writes the fields that the file still lacks.
-    ///
-    /// # Errors
-    /// As [`validate_start`](Self::validate_start), or if the write fails.
-    pub(super) fn complete(
-        &mut self,
-        expected: &ExpectedBootstrap,
-        founders: InitialMembersOf<'_>,
-        found: &DiskState<'_>,
-    ) -> Result<(), StartError> {
-        let updated = self.validate_start(expected, founders, found)?;
-        updated.map_or(Ok(()), |founding| self.write(founding))
     }
 
     /// Validates the start against the open log, and returns the content that the file should have.
@@ -244,84 +213,27 @@ impl BootstrapFile {
         Ok(())
     }
 
-    /// Makes `endpoint` accept only the recorded disk of each initial member, and spawns a task
-    /// that records the disks of peers as they connect. A newly recorded disk is enforced
-    /// immediately, not only after a restart.
-    pub(super) fn track_disks(mut self, endpoint: &Endpoint) {
-        self.announce_disks_to(endpoint);
-        let (mut met, name) = (endpoint.peer_disks(), endpoint.weak_set_bootstrap_disks());
-        let (keeping, bootstrap) = (
-            endpoint.directory_writers(),
-            Arc::clone(endpoint.bootstrap()),
-        );
-        endpoint.spawn(async move {
-            loop {
-                match timeout(RETRY_INTERVAL, met.changed()).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(_)) => return,
-                    Err(_) if self.has_unsaved_disks() => {}
-                    Err(_) => continue,
-                }
-                let keeping = Arc::clone(&keeping);
-                let disks = met.borrow_and_update().clone();
-                // The write blocks on the disk.
-                let kept = platform::spawn_blocking(move || {
-                    // The endpoint may have shut down while this closure was queued. Another node
-                    // may own the directory by now.
-                    if let Ok(_permit) = keeping.try_acquire() {
-                        self.learn(disks);
-                    }
-                    self
-                });
-                let Ok(kept) = kept.await else { return };
-                self = kept;
-                bootstrap.record(&self.known());
-                // A host's endpoint remembers each peer's first disk by itself.
-                if !self.is_host {
-                    name(&self.known());
-                }
-            }
-        });
-    }
-
-    /// Like [`track_disks`](Self::track_disks), but also updates `met`, which the groups of a host
-    /// consult.
-    pub(super) fn track_host_disks(mut self, endpoint: &Endpoint, met: Arc<PeerDisks>) {
-        self.met = Some((met, endpoint.weak_connected_disks()));
-        self.track_disks(endpoint);
-    }
-
-    fn has_unsaved_disks(&self) -> bool {
-        self.has_failed_write || self.met.as_ref().is_some_and(|(met, _)| met.has_unsaved())
-    }
-
-    fn learn(&mut self, disks: BTreeMap<NodeId, DiskId>) {
-        if let Some((met, connected)) = &self.met {
-            met.learn(&disks, connected);
-        }
+    /// Records those of `disks` that belong to initial members whose disk is not known yet. Blocks
+    /// on the disk.
+    pub(super) fn add_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
         let mut founding = self.founding.clone();
         for (node, disk) in disks {
             let is_founder = match &founding.founders {
-                Founders::Nodes(founders) => founders.contains(&node),
+                Founders::Nodes(founders) => founders.contains(node),
                 // Nodes that were added later say so in their hello and are not reported here. A
                 // readmitted node that is still blank may be, but the log lists its disk.
                 Founders::InLog => true,
-                Founders::Unknown => self.is_host,
+                // The file of a shared host, whose groups have different initial members.
+                Founders::Unknown => true,
             };
             if is_founder {
-                let known = founding.disks.entry(node).or_insert(disk);
+                let known = founding.disks.entry(*node).or_insert(*disk);
                 if is_unknown(known) {
-                    *known = disk;
+                    *known = *disk;
                 }
             }
         }
-        let written = self.write(founding);
-        if let (Err(error), false) = (&written, self.has_failed_write) {
-            tracing::warn!(
-                "cannot save the peers' disk IDs, and will retry; until then a blank disk could be accepted after a restart: {error}"
-            );
-        }
-        self.has_failed_write = written.is_err();
+        self.write(founding)
     }
 }
 

@@ -113,6 +113,7 @@ impl Inbound<LivenessMessage> for InboundHandler {
 }
 
 /// A handle to the task that sends and monitors liveness probes.
+#[derive(Clone)]
 pub(super) struct LivenessMonitor {
     ended: mpsc::UnboundedSender<GroupId>,
 }

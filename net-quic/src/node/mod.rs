@@ -35,6 +35,7 @@ mod backup;
 mod bootstrap;
 mod calls;
 mod checksums;
+mod dedicated;
 mod directory;
 pub(crate) mod disk_state;
 mod durability;
@@ -43,13 +44,14 @@ mod founding;
 mod full_disk;
 mod host;
 mod inspect;
+mod joins;
 mod leader_task;
 mod leaderless;
 mod liveness;
 mod membership;
 #[cfg(feature = "monitor")]
 mod monitor;
-mod opening;
+
 mod participation;
 mod preference;
 #[cfg(feature = "monitor")]
@@ -62,32 +64,34 @@ mod timekeeper;
 mod trace;
 mod tuning;
 
-pub use crate::transport::joins::Joins;
 pub use durability::Durability;
 pub(crate) use durability::SNAPSHOTS;
 pub use error::StartError;
 pub(crate) use founding::found;
 pub use founding::{check, name_disks};
 pub use host::{GroupState, Host, HostSettings, HostedGroup, ReplicaSettings};
+pub use joins::Joins;
 pub use participation::cluster_settings;
 pub use replica::{LogProtocol, ReplicaNode, start_replica};
 pub use settings::Settings;
 pub(crate) use stored::other_groups;
 pub use stored::{check_stored, stored_groups, stored_members};
 
-use crate::transport::snapshots::{SessionLimit, SnapshotStatus, SnapshotTransfers};
-use crate::{Endpoint, HostAddress, Identity, Inbound, NetError, Resolver, Stats};
+use crate::transport::{
+    snapshots::{SnapshotStatus, SnapshotTransfers},
+    tenancy::Tenancy,
+};
+use crate::{Endpoint, HostAddress, Identity, NetError, Resolver, Stats};
 use backup::Backups;
-use calls::Calls;
 use consensus_core::{
-    Boot, ClusterId, Contract, DiskId, GroupId, Members, NodeId, Wire,
-    runtime::{self, Counts, Handle, Inbox, NodeError, Runnable, Running, Status},
+    Boot, ClusterId, Contract, DiskId, GroupId, Members, NodeId,
+    runtime::{self, AwakeGroups, Counts, Handle, NodeError, Runnable, Running, Status},
     service::{Group, Manage, Service},
     storage::wal::{self, FormatError},
 };
-use founding::{DiskState, ExpectedBootstrap};
-use futures_util::future::BoxFuture;
-use opening::Start;
+use dedicated::DedicatedHost;
+use futures_util::future::{BoxFuture, join_all};
+use host::Wiring;
 use std::{
     collections::BTreeMap,
     fmt, io,
@@ -119,8 +123,8 @@ pub fn init(dir: &Path, cluster: ClusterId, node: NodeId) -> Result<DiskId, Form
 pub struct RunningNode<A: Runnable> {
     running: Running<A>,
     endpoint: Arc<Endpoint>,
-    /// This is the node's only replica, so the endpoint closes with it.
-    is_single_group: bool,
+    /// The endpoint of a dedicated host closes with its replica.
+    tenancy: Tenancy,
     address: SocketAddr,
     boot: Boot,
     disk: DiskId,
@@ -177,56 +181,13 @@ pub async fn start_with<A: Runnable>(
     settings: Settings<A>,
     service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> Result<RunningNode<A>, StartError> {
-    start_limited(settings, Arc::default(), assembly::any_service(service)).await
-}
-
-/// Starts a node whose service may have a session limit.
-async fn start_limited<A: Runnable>(
-    settings: Settings<A>,
-    limit: Arc<SessionLimit>,
-    service: impl assembly::MakeService<A>,
-) -> Result<RunningNode<A>, StartError> {
-    let protocol = settings.protocol;
-    let start = Start {
-        algorithm: A::NAME,
-        cluster_settings: cluster_settings::<A>(&protocol),
-        contract: A::CONTRACT,
-        readmits: A::READMITS,
-        cluster: settings.cluster,
-        node: settings.node,
-        identity: settings.identity,
-        members: settings.members,
-        joins: settings.joins,
-        contacts: settings.contacts,
-        listen: settings.listen,
-        durability: settings.durability,
-        files: settings.files,
-        runtime: settings.runtime,
-        limits: settings.limits,
-        link: settings.link,
-    };
-    let opened = start.open().await?;
-    let elects = |members: &Members, node| {
-        A::config(&protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
-    };
-    let founders = |expected: &ExpectedBootstrap, found: &DiskState<'_>| {
-        founding::founders::<A>(expected, &protocol, found)
-    };
-    let (node_context, replica, liveness) = opened.bind(&limit, &elects, &founders)?;
-    let inbox = runtime::inbox::<A::Message>(&replica.reports, &replica.options);
-    let transport = node_context
-        .endpoint
-        .peers::<A::Message>(GROUP, limit.delay(InboundHandler(inbox.clone())));
-    let (running, calls) =
-        replica.run(protocol, node_context, inbox, Box::new(transport), service)?;
-    let endpoint = &running.endpoint;
-    endpoint.follow(running.running.group());
-    endpoint.follow_leader(running.running.watch().led());
-    if let Some(liveness) = liveness {
-        opening::report_stop_to_peers(endpoint, liveness, Box::pin(running.running.ended()));
-    }
-    calls.serve(endpoint, &running.status_source);
-    Ok(running)
+    let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
+    let (host, service) = (&dedicated.host, assembly::any_service(service));
+    let started = host
+        .start_planned(plan, protocol, Arc::default(), service, Wiring::group_zero)
+        .await;
+    dedicated.finish(started.is_ok()).await;
+    started
 }
 
 fn random_u64() -> Result<u64, io::Error> {
@@ -373,8 +334,8 @@ impl<A: Runnable> RunningNode<A> {
         // Use a task, because the caller may cancel this future and wait again, or wait outside the
         // node's runtime.
         let freeing = self.freeing.get_or_insert_with(|| {
-            let endpoint = self.is_single_group.then(|| Arc::clone(&self.endpoint));
-            let freed = free(self.transfers.clone(), endpoint);
+            let endpoint = Arc::clone(&self.endpoint);
+            let freed = free(self.transfers.clone(), endpoint, self.tenancy);
             self.endpoint.runtime().spawn(freed)
         });
         if !freeing.is_finished() {
@@ -403,28 +364,40 @@ impl<A: Runnable> RunningNode<A> {
         // rejects the request immediately.
         let may_lead_shards = A::CONTRACT == Contract::AtomicCommit;
         if may_lead_shards || self.running.status().leader == Some(self.id()) {
-            // If no other node can take over, the group is leaderless for an election timeout, as
-            // after a crash.
-            let handed = self.running.handle().manage(Manage::Transfer(None));
-            let farthest = self.round_trips().into_values().max().unwrap_or_default();
-            let _ = timeout(runtime::hand_over_within(farthest), handed).await;
+            transfer_leadership(&self.endpoint, vec![self.handle().clone()]).await;
         }
         let ended = self.running.shutdown().await;
-        free(
-            self.transfers,
-            self.is_single_group.then_some(self.endpoint),
-        )
-        .await;
+        free(self.transfers, self.endpoint, self.tenancy).await;
         ended
     }
 }
 
-/// Waits until a stopped replica no longer writes to its directory, and `endpoint` has released its
-/// address. Boxed so that it is not compiled again in every crate that starts a node.
+/// Asks replicas that are about to stop to transfer their leadership, and waits a bounded time. A
+/// group in which no other node can take over is leaderless for an election timeout, as after a
+/// crash.
+fn transfer_leadership(endpoint: &Endpoint, replicas: Vec<Handle>) -> BoxFuture<'static, ()> {
+    let farthest = endpoint
+        .round_trips()
+        .into_values()
+        .max()
+        .unwrap_or_default();
+    let round_trip = farthest + AwakeGroups::queue_of(replicas.len());
+    Box::pin(async move {
+        let transfers = replicas
+            .iter()
+            .map(|replica| replica.manage(Manage::Transfer(None)));
+        let _ = timeout(runtime::hand_over_within(round_trip), join_all(transfers)).await;
+    })
+}
+
+/// Waits until a stopped replica no longer writes to its directory, and a dedicated host has
+/// released its address. Boxed so that it is not compiled again in every crate that starts a node.
 fn free(
     transfers: Option<Arc<SnapshotTransfers>>,
-    endpoint: Option<Arc<Endpoint>>,
+    endpoint: Arc<Endpoint>,
+    tenancy: Tenancy,
 ) -> BoxFuture<'static, ()> {
+    let endpoint = (!tenancy.is_shared()).then_some(endpoint);
     Box::pin(async move {
         if let Some(transfers) = transfers {
             transfers.end_writing().await;
@@ -433,24 +406,4 @@ fn free(
             endpoint.end().await;
         }
     })
-}
-
-/// Forwards messages from the network to the runtime's inbox.
-struct InboundHandler<M>(Inbox<M>);
-
-impl<M> Clone for InboundHandler<M> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-impl<M: Wire + Send + 'static> Inbound<M> for InboundHandler<M> {
-    async fn receive(&self, from: NodeId, message: M, bytes: usize) {
-        // This fails only if the node has stopped, and then its endpoint is about to close.
-        let _ = self.0.receive(from, message, bytes).await;
-    }
-
-    fn unreachable(&self, node: NodeId) {
-        self.0.unreachable(node);
-    }
 }

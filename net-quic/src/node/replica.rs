@@ -1,10 +1,8 @@
 //! A complete node that runs a replicated state machine.
 
 use super::{
-    Durability, GROUP, Joins, RunningNode, Settings, StartError, assembly::replica_service,
-    directory::DataDirectory, session_limit, start_limited,
+    Durability, RunningNode, Settings, StartError, dedicated::DedicatedHost, host::Wiring,
 };
-use crate::transport::snapshots::LimitQuery;
 use consensus_core::{
     StateMachine,
     contract::replicated_log::{Event, Request},
@@ -55,31 +53,13 @@ pub async fn start_replica<A: LogProtocol, S: StateMachine + Send + 'static>(
     limits: Limits,
     machine: S,
 ) -> Result<ReplicaNode<A>, StartError> {
-    let limits = fitted_limits(
-        limits,
-        settings.limits.frame_bytes_max,
-        &settings.durability,
-    );
-    let directory = DataDirectory::of(&settings.durability, &settings.files);
-    let asks = match settings.joins {
-        Joins::Founds => LimitQuery::Senders,
-        Joins::New | Joins::Again(_) => LimitQuery::Everyone,
-    };
-    let pending = session_limit::begin(
-        directory.clone(),
-        Some(asks),
-        settings.node,
-        machine,
-        limits,
-    );
-    let (replica, watch, pending) = pending.await?;
-    let announcer = pending.announcer();
-    let service = replica_service(replica, directory);
-    let node = start_limited(settings, pending.limit(), service).await?;
-    pending.settle(node.transfers.as_ref(), &watch);
-    announcer.start(&node.endpoint, GROUP, &watch);
-    super::leaderless::log(node.status_source.watch.led());
-    Ok(ReplicaNode { node, watch })
+    let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
+    let host = &dedicated.host;
+    let started = host
+        .start_machine(plan, protocol, limits, machine, Wiring::group_zero)
+        .await;
+    dedicated.finish(started.is_ok()).await;
+    started.inspect(|node| super::leaderless::log(node.status_source.watch.led()))
 }
 
 /// Lowers `limits` to fit the frame size and the disk's capacity.

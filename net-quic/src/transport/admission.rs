@@ -1,17 +1,30 @@
 //! The endpoint's side of [`consensus_core::admission`]: the claim that this node sends in its
 //! hello, and the rosters against which it checks the claims of its peers.
+//!
+//! This covers group 0 on every kind of node. A dedicated host closes the connection of a peer that
+//! it rejects. A shared host keeps the connection for its other groups, and closes the peer's
+//! [`Gate`]. Those groups carry a claim in each message: see `node::host::identity`.
 
 use crate::transport::{
     close,
     handshake::Established,
     hello::{Admission, Hello},
+    peer::{AcceptedDisks, Peer},
     shared::Shared,
+    stats::Counter,
+    tenancy::Tenancy,
 };
 use consensus_core::{
-    admission::{Claim, OwnDisk, Roster},
+    DiskId, GroupId, NodeId,
+    admission::{Claim, OwnDisk, PeerHistory, Rejection, Roster, Standing, admit},
     service::Group,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+const GROUP: GroupId = GroupId(0);
 
 /// The close reason for a connection whose hello is out of date.
 const CLAIM_CHANGED: &[u8] = b"the first group has added this node";
@@ -28,6 +41,58 @@ struct State {
     /// The protocol provides the rosters. Otherwise they are derived from its service's membership.
     are_from_protocol: bool,
     claim: Claim,
+    /// The number of replicas of group 0 that have started on this endpoint.
+    starts: u64,
+    /// The value of `starts` while the last of them runs.
+    running: Option<u64>,
+}
+
+/// The inputs of the decision whether a peer may connect.
+pub(crate) struct DiskPolicy<'a> {
+    pub(crate) admissions: &'a Admissions,
+    pub(crate) accepted: AcceptedDisks,
+    /// The disk with which the peer bootstrapped group 0, if known.
+    pub(crate) bootstrap_disk: Option<DiskId>,
+}
+
+/// Whether group 0 of a shared host takes the messages of one peer.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    is_open: AtomicBool,
+    state: Mutex<GateState>,
+}
+
+#[derive(Debug, Default)]
+struct GateState {
+    /// The replica that the other fields belong to: see [`State::running`].
+    replica: Option<u64>,
+    /// The last claim that the replica has accepted.
+    accepted: Option<Claim>,
+    /// The peer's current claim, if that is rejected.
+    rejected: Option<(Claim, Rejection)>,
+    /// The disk that the last warning was about.
+    warned: Option<DiskId>,
+}
+
+impl Gate {
+    fn state(&self) -> MutexGuard<'_, GateState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tells an operator why a group of a shared host drops the messages of a peer.
+pub(crate) const fn describe_rejection(rejection: Rejection, claim: &Claim) -> &'static str {
+    match (rejection, claim.standing) {
+        (Rejection::OtherDisk, Standing::Added(_)) => {
+            "dropping messages from a node for which this node's log lists another disk: either it \
+             runs on an earlier disk, or one of the two nodes has yet to catch up with its \
+             readmission"
+        }
+        _ => {
+            "dropping messages from a node that was a member with another disk, whose promises it \
+             has lost: the group has to readmit it"
+        }
+    }
 }
 
 impl Admissions {
@@ -37,11 +102,19 @@ impl Admissions {
             rosters: None,
             are_from_protocol: false,
             claim: Claim::of(disk, &[]),
+            running: None,
+            starts: 0,
         }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_rosters(self, rosters: Arc<[Roster]>) -> Self {
+        self.state().rosters = Some(rosters);
+        self
     }
 
     pub(crate) fn rosters(&self) -> Option<Arc<[Roster]>> {
@@ -57,11 +130,82 @@ impl Shared {
             .with_claim(&self.admissions.state().claim)
     }
 
-    /// Sets the disk of the replica of group 0. A host learns it only when that replica starts.
+    pub(crate) fn disk_policy(&self, peer: NodeId) -> DiskPolicy<'_> {
+        DiskPolicy {
+            admissions: &self.admissions,
+            accepted: match (self.limits.other_disk, self.tenancy) {
+                (true, _) => AcceptedDisks::Any,
+                (false, Tenancy::Shared) => AcceptedDisks::OfGroups,
+                (false, Tenancy::Dedicated) => AcceptedDisks::OfMember,
+            },
+            bootstrap_disk: self.bootstrap.disk_of(GROUP, peer),
+        }
+    }
+
+    /// Applies [`admit`] to the current claim of `peer`. Call it after that claim or the rosters
+    /// have changed.
+    pub(crate) fn update_gate(&self, peer: &Peer) {
+        if !self.tenancy.is_shared() {
+            return;
+        }
+        // All inputs are read under the gate's lock, so the last update has the newest ones.
+        let mut gate = peer.gate.state();
+        let state = self.admissions.state();
+        let (replica, rosters) = (state.running, state.rosters.clone());
+        drop(state);
+        if gate.replica != replica {
+            *gate = GateState {
+                replica,
+                ..GateState::default()
+            };
+        }
+        let bootstrap_disk = self.bootstrap.disk_of(GROUP, peer.node);
+        // Until the replica runs, its rosters are unknown, and this node's hello claims that it is
+        // an initial member.
+        let verdict = peer.claim().filter(|_| replica.is_some()).map(|claim| {
+            let history = PeerHistory::new(bootstrap_disk, gate.accepted.as_ref());
+            (admit(rosters.as_deref(), peer.node, &claim, history), claim)
+        });
+        peer.gate
+            .is_open
+            .store(matches!(verdict, Some((Ok(()), _))), SeqCst);
+        gate.rejected = None;
+        match verdict {
+            Some((Ok(()), claim)) => gate.accepted = Some(claim),
+            Some((Err(rejection), claim)) => gate.rejected = Some((claim, rejection)),
+            None => {}
+        }
+    }
+
+    /// Returns a counter if the messages of `peer` for `group` have to be dropped at its gate.
+    pub(crate) fn reason_not_to_admit(&self, peer: &Peer, group: GroupId) -> Option<Counter> {
+        if group != GROUP || !self.tenancy.is_shared() || peer.gate.is_open.load(SeqCst) {
+            return None;
+        }
+        let mut gate = peer.gate.state();
+        let Some((claim, rejection)) = &gate.rejected else {
+            return Some(Counter::DroppedEarly);
+        };
+        // Warn only now: a peer that sends nothing may not have started its replica yet.
+        let (node, disk, why) = (peer.node, claim.disk, describe_rejection(*rejection, claim));
+        if gate.warned.replace(disk) != Some(disk) {
+            tracing::warn!(group = GROUP.0, %node, %disk, "{why}");
+        }
+        Some(Counter::OtherDisk)
+    }
+
+    /// Closes all gates, because the replica of group 0 has stopped.
+    pub(crate) fn stop_admitting(&self) {
+        self.update_admissions(|state| state.running = None);
+    }
+
+    /// Sets the disk of a replica of group 0 that has just started.
     pub(crate) fn set_own_disk(&self, disk: OwnDisk, rosters: Option<Arc<[Roster]>>) {
         self.update_admissions(|state| {
             (state.disk, state.are_from_protocol) = (disk, rosters.is_some());
             state.rosters = rosters;
+            state.starts += 1;
+            state.running = Some(state.starts);
         });
     }
 
@@ -89,13 +233,14 @@ impl Shared {
         // A claim is sent only in the hello, so peers learn of a new kind of claim by reconnecting.
         let reconnects = !self.is_current(before.admission());
         for peer in self.peer_table.all() {
-            if let Some(connection) = peer.check_again(&self.admissions, self.accepted_disks()) {
+            if let Some(connection) = peer.check_again(&self.disk_policy(peer.node)) {
                 connection.close(close::CLOSED, b"another disk is the member now");
             } else if reconnects && let Some(connection) = peer.disconnect() {
                 connection.close(close::CLOSED, CLAIM_CHANGED);
                 // The connection's task assumes that it was replaced, and does not report the loss.
                 self.unreachable(peer.node);
             }
+            self.update_gate(&peer);
         }
     }
 

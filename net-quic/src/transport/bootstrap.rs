@@ -136,6 +136,12 @@ impl Bootstrap {
         Some(membership.member(node)?.disk)
     }
 
+    /// The disk with which `node` bootstrapped `group`, if that is known. Do not call this while
+    /// holding the lock of a peer: the registry takes that lock under its own.
+    pub(super) fn disk_of(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
+        self.group_disks.get()?(group, node)
+    }
+
     /// Sets where a host looks up the disks with which its groups were bootstrapped.
     pub(crate) fn set_group_disks(&self, group_disks: GroupDisks) {
         // A host calls this once.
@@ -151,8 +157,7 @@ impl Shared {
             // This node forgets everything when it stops, so there is nothing to wait for.
             None => self.peer_table.find(peer).and_then(|peer| peer.disk()),
         };
-        let group_disks = self.bootstrap.group_disks.get();
-        let of_group = group_disks.and_then(|disks| disks(group, peer));
+        let of_group = self.bootstrap.disk_of(group, peer);
         let listed = self.bootstrap.listed_disk(group, peer);
         TransferMessage::Disk {
             first,

@@ -110,7 +110,7 @@ async fn attach(
         is_regular,
         established,
         streams,
-        (&shared.admissions, shared.accepted_disks()),
+        &shared.disk_policy(peer.node),
     );
     let taken = taken.map_err(|refused| {
         let counter = match refused {
@@ -125,6 +125,8 @@ async fn attach(
         Refused::new(counter, refused.to_string())
     })?;
     shared.end_outdated(connection, established);
+    // Before any stream of the connection is read.
+    shared.update_gate(peer);
     for last in taken.last {
         shared.spawn(last.write());
     }
@@ -149,8 +151,8 @@ async fn attach(
         shared.unreachable(peer.node);
     }
     let hello = &established.hello;
-    // On a host, a node that joined group 0 later may be an initial member of another group.
-    if shared.is_host || hello.admission() == Admission::None {
+    // On a shared host, a node that joined group 0 later may be an initial member of another group.
+    if shared.tenancy.is_shared() || hello.admission() == Admission::None {
         let met = &shared.peer_disks;
         // Notify even if the disk is unchanged, because a group may be waiting to learn it.
         met.send_modify(|met| {
@@ -328,10 +330,15 @@ fn split(mut frame: Bytes) -> Result<(GroupId, Bytes), Refused> {
 }
 
 /// Returns the counter of a reason to drop the messages for `group`, if there is one.
-async fn reason_to_drop(shared: &Shared, source: Source, group: GroupId) -> Option<Counter> {
+async fn reason_to_drop(
+    shared: &Shared,
+    peer: &Peer,
+    source: Source,
+    group: GroupId,
+) -> Option<Counter> {
     if shared.bootstrap.hold_of(group).is_some() {
         // Waiting would block the other groups of a host, which share the stream.
-        if shared.is_host {
+        if shared.tenancy.is_shared() {
             return Some(Counter::DroppedEarly);
         }
         shared.bootstrap.released(group).await;
@@ -342,7 +349,7 @@ async fn reason_to_drop(shared: &Shared, source: Source, group: GroupId) -> Opti
         verdict => verdict,
     };
     match verdict {
-        Verdict::Deliver => None,
+        Verdict::Deliver => shared.reason_not_to_admit(peer, group),
         Verdict::Differs => Some(Counter::SettingsDiffer),
         Verdict::Incomplete | Verdict::Unannounced => Some(Counter::DroppedEarly),
     }
@@ -361,7 +368,7 @@ async fn deliver(
         return Ok(());
     };
     // After the lookup: a replica's hold and settings are in place before its handler is.
-    if let Some(counter) = reason_to_drop(shared, source, group).await {
+    if let Some(counter) = reason_to_drop(shared, peer, source, group).await {
         shared.stats.add(counter, batch.len() as u64);
         batch.clear();
         return Ok(());

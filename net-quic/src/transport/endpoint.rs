@@ -15,7 +15,7 @@ use crate::transport::group::{Deliver, Inbound, Typed};
 use crate::transport::group_peers::Peers;
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
-use crate::transport::joins::Joins;
+
 use crate::transport::peer::PeerTable;
 use crate::transport::quota::Quota;
 use crate::transport::resolver::Resolver;
@@ -23,6 +23,7 @@ use crate::transport::server::{Gateway, Inspect, Serve, Service};
 use crate::transport::shared::Shared;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::Stats;
+use crate::transport::tenancy::Tenancy;
 use crate::{
     pki::{expiry, tls},
     transport::{accept, close, quic, socket},
@@ -83,24 +84,12 @@ impl Endpoint {
     /// # Errors
     /// When the address cannot be bound, or the certificate names another node or cluster.
     pub fn bind(config: EndpointConfig) -> Result<Self, NetError> {
-        Self::bind_as(config, Joins::Founds).map(Self::listen)
+        Self::bind_idle(config, Tenancy::Dedicated).inspect(Self::listen)
     }
 
-    /// Binds the socket of a host, whose groups each check the senders of their own messages. The
-    /// caller still has to call [`listen`](Self::listen).
-    pub(crate) fn bind_host(config: EndpointConfig) -> Result<Self, NetError> {
-        Self::bind_with(config, Joins::Founds, true)
-    }
-
-    /// Binds the socket of a single-group node, which may have been added after bootstrap.
-    ///
-    /// No connection is accepted before [`listen`](Self::listen), so that the caller can first set
-    /// the disks of the initial members.
-    pub(crate) fn bind_as(config: EndpointConfig, joins: Joins) -> Result<Self, NetError> {
-        Self::bind_with(config, joins, false)
-    }
-
-    fn bind_with(config: EndpointConfig, joins: Joins, is_host: bool) -> Result<Self, NetError> {
+    /// Binds the socket, but accepts no connection before [`listen`](Self::listen). The caller can
+    /// first set what admission depends on.
+    pub(crate) fn bind_idle(config: EndpointConfig, tenancy: Tenancy) -> Result<Self, NetError> {
         let (name, limits) = (config.identity.name(), config.limits);
         if (name.cluster, name.role) != (config.cluster, Role::Node(config.node)) {
             return Err(NetError::WrongIdentity {
@@ -127,8 +116,8 @@ impl Endpoint {
         )?;
         let shared = Arc::new(Shared {
             hello,
-            admissions: Admissions::new(joins.own_disk(config.disk)),
-            is_host,
+            admissions: Admissions::new(OwnDisk::initial(config.disk)),
+            tenancy,
             stats: Arc::default(),
             peer_table: PeerTable::default(),
             quinn,
@@ -170,9 +159,8 @@ impl Endpoint {
     }
 
     /// Starts accepting connections.
-    pub(crate) fn listen(self) -> Self {
+    pub(crate) fn listen(&self) {
         self.shared.spawn(accept::run(Arc::clone(&self.shared)));
-        self
     }
 
     /// The bound address.
@@ -233,22 +221,13 @@ impl Endpoint {
         self.shared.limits.frame_bytes_max
     }
 
-    /// Sets the disks with which peers bootstrapped the group. Except on a host, another disk is
-    /// then accepted only after a readmission.
-    pub(crate) fn set_bootstrap_disks(&self, disks: &BTreeMap<NodeId, DiskId>) {
-        self.shared.set_bootstrap_disks(disks);
-    }
-
-    /// [`set_bootstrap_disks`](Self::set_bootstrap_disks) as a closure that does not keep the
-    /// endpoint alive.
-    pub(crate) fn weak_set_bootstrap_disks(
-        &self,
-    ) -> impl Fn(&BTreeMap<NodeId, DiskId>) + Send + use<> {
-        let shared = Arc::downgrade(&self.shared);
-        move |disks| {
-            if let Some(shared) = shared.upgrade() {
-                shared.set_bootstrap_disks(disks);
-            }
+    /// Sets the first disk of each of these peers, which wins if two machines use its node ID.
+    pub(crate) fn set_first_disks(&self, disks: &BTreeMap<NodeId, DiskId>) {
+        for (node, disk) in disks
+            .iter()
+            .filter(|(node, _)| **node != self.shared.hello.node)
+        {
+            self.shared.enter(*node).set_first_disk(*disk);
         }
     }
 
@@ -354,7 +333,7 @@ impl Endpoint {
                 // node's first disk needs no listing.
                 let peer = shared.peer_table.find(member.node);
                 if let Some(disk) = founder(member.node)
-                    && peer.is_some_and(|peer| peer.has_other_bootstrap_disk(disk))
+                    && peer.is_some_and(|peer| peer.has_other_first_disk(disk))
                 {
                     member.disk = disk;
                 }
@@ -444,6 +423,9 @@ impl Endpoint {
         drop(groups);
         shared.cluster_settings.withdraw(group);
         shared.bootstrap.forget(group);
+        if group == GroupId::default() {
+            shared.stop_admitting();
+        }
         let transfers = &shared.transfers_by_group;
         let mut transfers = transfers.write().unwrap_or_else(PoisonError::into_inner);
         let ended = transfers.remove(&group);

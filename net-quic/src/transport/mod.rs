@@ -7,7 +7,7 @@
 //!    `dial`.
 //! 2. Messages between nodes: `peer` (one remote node), `group_peers` and `host_peers` (the sending
 //!    side of one group), `send_queue`, `connection`, `group` (the receiving side).
-//!    `cluster_settings` and `bootstrap` decide whether a group gets a peer's messages.
+//!    `admission`, `cluster_settings` and `bootstrap` decide whether a group gets a peer's messages.
 //! 3. Snapshot transfer: `snapshots`, `bulk`.
 //! 4. Serving clients: `call`, `server`, `responses`.
 //!
@@ -36,7 +36,7 @@ pub(crate) mod handshake;
 pub(crate) mod hello;
 pub(crate) mod host_address;
 pub(crate) mod host_peers;
-pub(crate) mod joins;
+
 mod last_room;
 pub(crate) mod link;
 pub(crate) mod open_calls;
@@ -53,3 +53,4 @@ pub(crate) mod shared;
 pub(crate) mod snapshots;
 pub(crate) mod socket;
 pub(crate) mod stats;
+pub(crate) mod tenancy;

@@ -4,8 +4,8 @@
 //! A connection becomes a peer's *current* connection only if all of these hold:
 //!
 //! 1. [`admit`] accepts the disk that the peer claims in its hello. This keeps a blank disk from
-//!    being counted as the member whose votes it has forgotten. On a host each group checks its own
-//!    messages instead: see [`AcceptedDisks`].
+//!    being counted as the member whose votes it has forgotten. On a shared host a group that
+//!    rejects the disk drops only its own messages: see [`AcceptedDisks`].
 //! 2. The boot number is not lower than one that was seen for the same disk. This rejects a stale
 //!    process, and an old copy of a data directory.
 //! 3. The connection wins the tie-break in [`Peer::adopt_connection`].
@@ -13,7 +13,7 @@
 //! The first check is repeated whenever the membership changes.
 
 use crate::transport::address_book::PeerLocation;
-use crate::transport::admission::Admissions;
+use crate::transport::admission::{DiskPolicy, Gate};
 use crate::transport::config::Limits;
 use crate::transport::handshake::Established;
 use crate::transport::hello::Hello;
@@ -22,7 +22,7 @@ use crate::transport::last_room::LastRoom;
 use crate::transport::send_queue::{LastFrames, SendQueue};
 use consensus_core::{
     Boot, Class, DiskId, NodeId,
-    admission::{Claim, PeerHistory, Rejection, Roster, admit},
+    admission::{Claim, PeerHistory, Rejection, admit},
     sorted::SortedMap,
 };
 use quinn::{Connection, SendStream};
@@ -57,6 +57,8 @@ pub(crate) struct Peer {
     /// from streams that are still open.
     run: AtomicU64,
     state: Mutex<ConnectedPeer>,
+    /// Whether group 0 of a shared host takes this peer's messages.
+    pub(crate) gate: Gate,
     /// Wakes the dialer when the address or the connection changes.
     pub(crate) changed: Notify,
     /// The peer's last report of free disk space. Locked while a query is in flight.
@@ -70,7 +72,7 @@ pub(crate) enum AcceptedDisks {
     OfMember,
     /// Disks that [`admit`] accepts when the peer's earlier disks are ignored.
     Any,
-    /// Any disk, because each group of a host applies [`admit`] to its own messages. If two
+    /// Any disk, because each group of a shared host applies [`admit`] to its own messages. If two
     /// machines use one node ID, the [better known](ConnectedPeer::is_known) disk stays connected,
     /// or on a tie the first.
     OfGroups,
@@ -80,8 +82,8 @@ pub(crate) enum AcceptedDisks {
 struct ConnectedPeer {
     /// The peer's addresses. `None` if it is not a member.
     place: Option<PeerLocation>,
-    /// The disk with which the peer bootstrapped the group, if known.
-    bootstrap_disk: Option<DiskId>,
+    /// The first disk of the peer, if known.
+    first_disk: Option<DiskId>,
     /// The claim in the last hello that was accepted.
     claim: Option<Claim>,
     /// The highest boot number seen for the disk of that claim.
@@ -96,24 +98,28 @@ impl ConnectedPeer {
 
     /// Checks whether `node` may connect with `claim`. `is_free` is true if it has no open
     /// connection.
+    ///
+    /// The rosters are read under the peer's lock, so a later change checks the connection again.
     fn check_disk(
         &self,
         (node, claim): (NodeId, &Claim),
-        (rosters, accepted): (Option<&[Roster]>, AcceptedDisks),
+        policy: &DiskPolicy<'_>,
         is_free: bool,
     ) -> Result<(), Rejection> {
+        let rosters = policy.admissions.rosters();
+        let rosters = rosters.as_deref();
         let admits = |claim, previous| {
             admit(
                 rosters,
                 node,
                 claim,
-                PeerHistory::new(self.bootstrap_disk, previous),
+                PeerHistory::new(policy.bootstrap_disk, previous),
             )
         };
         let other = self.claim.as_ref().filter(|it| it.disk != claim.disk);
         // If two machines are both admitted, the connected one stays. Otherwise they would displace
         // each other forever.
-        let displaces = match accepted {
+        let displaces = match policy.accepted {
             AcceptedDisks::Any => return admit(rosters, node, claim, PeerHistory::default()),
             AcceptedDisks::OfMember => {
                 admits(claim, self.claim.as_ref())?;
@@ -140,7 +146,7 @@ impl ConnectedPeer {
     fn is_known(&self, disk: DiskId) -> (bool, bool) {
         let place = self.place.as_ref();
         let is_named = place.is_some_and(|place| place.devices.contains(&device(disk)));
-        (is_named, self.bootstrap_disk == Some(disk))
+        (is_named, self.first_disk == Some(disk))
     }
 }
 
@@ -204,6 +210,7 @@ impl Peer {
             frame_bytes_max: AtomicU32::new(0),
             run: AtomicU64::new(0),
             state: Mutex::default(),
+            gate: Gate::default(),
             changed: Notify::new(),
             room: tokio::sync::Mutex::default(),
         }
@@ -247,30 +254,22 @@ impl Peer {
 
     /// Checks the last claim against changed rosters. If it is now rejected, returns the connection
     /// that the caller must close. Frames that still arrive on it are dropped.
-    pub(crate) fn check_again(
-        &self,
-        admissions: &Admissions,
-        accepted: AcceptedDisks,
-    ) -> Option<Connection> {
+    pub(crate) fn check_again(&self, policy: &DiskPolicy<'_>) -> Option<Connection> {
         let mut state = self.state();
-        let (claim, rosters) = (state.claim.as_ref()?, admissions.rosters());
-        let checked = state.check_disk((self.node, claim), (rosters.as_deref(), accepted), true);
+        let checked = state.check_disk((self.node, state.claim.as_ref()?), policy, true);
         checked.err()?;
         self.run.store(0, Relaxed);
         state.forget()
     }
 
-    /// Sets the disk with which the peer bootstrapped the group. Another disk is then accepted only
-    /// after the group has readmitted the peer. On a host it only ranks competing disks.
-    pub(crate) fn set_bootstrap_disk(&self, disk: DiskId) {
-        self.state().bootstrap_disk = Some(disk);
+    /// Sets the peer's first disk, which ranks competing disks.
+    pub(crate) fn set_first_disk(&self, disk: DiskId) {
+        self.state().first_disk = Some(disk);
     }
 
     /// Whether the peer's first disk is known and differs from `disk`.
-    pub(crate) fn has_other_bootstrap_disk(&self, disk: DiskId) -> bool {
-        self.state()
-            .bootstrap_disk
-            .is_some_and(|named| named != disk)
+    pub(crate) fn has_other_first_disk(&self, disk: DiskId) -> bool {
+        self.state().first_disk.is_some_and(|named| named != disk)
     }
 
     /// The disk with which the peer was last connected.
@@ -304,16 +303,14 @@ impl Peer {
         is_regular: bool,
         established: &Established,
         streams: [SendStream; 3],
-        (admissions, accepted): (&Admissions, AcceptedDisks),
+        policy: &DiskPolicy<'_>,
     ) -> Result<Replaced, ConnectionRejected> {
         let hello = &established.hello;
         let mut state = self.state();
-        // Read the rosters under the peer's lock, so that a later change rechecks this connection.
-        let (claim, rosters) = (hello.claim(), admissions.rosters());
+        let claim = hello.claim();
         let mut current = state.current.iter();
         let is_free = current.all(|current| current.connection.close_reason().is_some());
-        let checked =
-            state.check_disk((self.node, &claim), (rosters.as_deref(), accepted), is_free);
+        let checked = state.check_disk((self.node, &claim), policy, is_free);
         checked.map_err(|rejection| match rejection {
             Rejection::NotReadmitted if !hello.says_joined() => ConnectionRejected::UnknownJoined,
             rejection => ConnectionRejected::Rejected(rejection),
@@ -340,8 +337,8 @@ impl Peer {
             .disk()
             .is_some_and(|disk| disk != hello.disk || state.boot != hello.boot);
         (state.claim, state.boot) = (Some(claim), hello.boot);
-        if accepted == AcceptedDisks::OfGroups {
-            state.bootstrap_disk.get_or_insert(hello.disk);
+        if policy.accepted == AcceptedDisks::OfGroups {
+            state.first_disk.get_or_insert(hello.disk);
         }
         self.run.store(incarnation_of(hello), Relaxed);
         self.version.store(established.version, Relaxed);

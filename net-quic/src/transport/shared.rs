@@ -15,12 +15,13 @@ use crate::transport::handshake::{self, Refused};
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
 use crate::transport::link::LinkControl;
-use crate::transport::peer::{AcceptedDisks, PeerTable};
+use crate::transport::peer::PeerTable;
 use crate::transport::quota::Quota;
 use crate::transport::resolver::HostNames;
 use crate::transport::server::Serve;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::{Counter, Stats};
+use crate::transport::tenancy::Tenancy;
 use consensus_core::platform;
 use consensus_core::{DiskId, Epoch, GroupId, NodeId, sorted::SortedMap};
 use rand::RngExt;
@@ -47,8 +48,7 @@ pub(crate) struct Shared {
     /// The hello without a claim about the disk: see [`hello`](Self::hello).
     pub(crate) hello: Hello,
     pub(crate) admissions: Admissions,
-    /// The endpoint belongs to a host of many groups.
-    pub(crate) is_host: bool,
+    pub(crate) tenancy: Tenancy,
     pub(crate) limits: Limits,
     pub(crate) stats: Arc<Stats>,
     pub(crate) peer_table: PeerTable,
@@ -110,23 +110,6 @@ impl Shared {
         match role {
             Role::Node(_) => self.hello(),
             _ => self.hello.clone(),
-        }
-    }
-
-    pub(crate) fn set_bootstrap_disks(self: &Arc<Self>, disks: &BTreeMap<NodeId, DiskId>) {
-        for (node, disk) in disks {
-            if *node != self.hello.node {
-                self.enter(*node).set_bootstrap_disk(*disk);
-            }
-        }
-    }
-
-    /// The disks with which peers may connect.
-    pub(crate) const fn accepted_disks(&self) -> AcceptedDisks {
-        match (self.limits.other_disk, self.is_host) {
-            (true, _) => AcceptedDisks::Any,
-            (false, true) => AcceptedDisks::OfGroups,
-            (false, false) => AcceptedDisks::OfMember,
         }
     }
 

@@ -61,7 +61,8 @@ counters! {
     UnknownGroup => "unknown_group",
     /// Frames and connections from an earlier incarnation of a peer that has restarted.
     StaleBoot => "stale_boot",
-    /// Connections rejected because of the peer's disk ID.
+    /// Connections rejected because of the peer's disk ID. On a node with many groups, also the
+    /// messages of group 0 that were dropped for that reason.
     OtherDisk => "other_disk",
     /// Failed TLS handshakes, for example with an untrusted, expired or missing certificate.
     HandshakeFailed => "handshake_failed",

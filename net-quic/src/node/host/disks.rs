@@ -15,12 +15,9 @@
 //! file, because removing the replica may overwrite the group's file at any time. First disks are
 //! read only from `met`, never from `groups/founding`.
 //!
-//! Group 0 uses the `founding` file of the data directory itself.
+//! Group 0 uses the `founding` file of the data directory itself. A dedicated host writes no other.
 
-use crate::{
-    Endpoint,
-    node::{StartError, directory::DataDirectory, founding::write},
-};
+use crate::node::{StartError, directory::DataDirectory, founding::write};
 use consensus_core::{DiskId, GroupId, NodeId, sorted::SortedMap, storage::founding::Founding};
 use std::collections::BTreeSet;
 use std::{
@@ -31,15 +28,15 @@ use std::{
 type Disks = BTreeMap<NodeId, DiskId>;
 
 /// Looks up the disk ID with which a node is connected.
-pub(in crate::node) type DiskLookup = Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>;
+pub(super) type DiskLookup = Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>;
 
 /// Placeholder for the disk of an initial member that was offline at bootstrap.
 const UNKNOWN: DiskId = DiskId(0);
 
 /// The disk IDs that a host has seen for its peers.
 #[derive(Default)]
-pub(in crate::node) struct PeerDisks {
-    /// The directory `groups/met`. `None` on an in-memory host.
+pub(super) struct PeerDisks {
+    /// The directory `groups/met`. `None` on an in-memory or dedicated host.
     directory: Option<DataDirectory>,
     state: RwLock<State>,
     /// Disk IDs that the operator has named. They take precedence for peers not seen yet.
@@ -72,6 +69,13 @@ fn resolve_unknown(founding: &mut Disks, connected: impl Fn(NodeId) -> Option<Di
     has_changed
 }
 
+pub(super) fn warn_of_unsaved(error: &StartError) {
+    tracing::warn!(
+        "cannot save the peers' disk IDs, and will retry; until then a blank disk could be \
+         accepted after a restart: {error}"
+    );
+}
+
 impl PeerDisks {
     /// Loads the recorded disks from the directory `groups`.
     ///
@@ -90,6 +94,11 @@ impl PeerDisks {
         })
     }
 
+    /// Keeps all further disks in memory only.
+    pub(super) fn stop_writing(&mut self) {
+        self.directory = None;
+    }
+
     /// Sets the disk IDs that the operator has named.
     pub(super) fn name(&mut self, disks: &Disks) {
         self.named.clone_from(disks);
@@ -97,7 +106,7 @@ impl PeerDisks {
 
     /// Records the peers' current disks. Called on every new connection, and blocks on the disk if
     /// anything is new.
-    pub(in crate::node) fn learn(&self, met: &Disks, connected: impl Fn(NodeId) -> Option<DiskId>) {
+    pub(super) fn learn(&self, met: &Disks, connected: impl Fn(NodeId) -> Option<DiskId>) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let mut settled = Vec::new();
         for (group, founding) in &mut state.founding {
@@ -123,19 +132,8 @@ impl PeerDisks {
     }
 
     /// Whether a write has failed. The next [`learn`](Self::learn) retries it.
-    pub(in crate::node) fn has_unsaved(&self) -> bool {
+    pub(super) fn has_unsaved(&self) -> bool {
         !self.unsaved().is_empty()
-    }
-
-    /// Spawns a task that tracks the connections of an in-memory host.
-    pub(super) fn learn_from(self: Arc<Self>, endpoint: &Endpoint) {
-        let (mut met, connected) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
-        endpoint.spawn(async move {
-            while met.changed().await.is_ok() {
-                let disks = met.borrow_and_update().clone();
-                self.learn(&disks, &connected);
-            }
-        });
     }
 
     /// Persists the bootstrap disks of `group`, or with `None` each peer's first disk. Blocks on
@@ -163,9 +161,7 @@ impl PeerDisks {
         };
         match attempt() {
             Ok(()) => drop(self.unsaved().remove(&group)),
-            Err(error) if self.unsaved().insert(group) => tracing::warn!(
-                "cannot save the peers' disk IDs, and will retry; until then a blank disk could be accepted after a restart: {error}"
-            ),
+            Err(error) if self.unsaved().insert(group) => warn_of_unsaved(&error),
             Err(_) => {}
         }
     }

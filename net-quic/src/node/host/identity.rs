@@ -22,7 +22,7 @@
 use super::disks::MemberDisks;
 use crate::{
     Inbound,
-    transport::{host_peers::HostPeers, peer::is_same_device},
+    transport::{admission::describe_rejection, host_peers::HostPeers, peer::is_same_device},
 };
 use bytes::{Buf, Bytes};
 use consensus_core::{
@@ -152,12 +152,6 @@ impl ReplicaIdentity {
         let _ = (self.source).set(rosters.map_or(Source::Service(group), Source::Rosters));
     }
 
-    /// Whether the host's hello carries the true claim of this replica of group 0. Until the
-    /// replica runs, the hello claims that the host is an initial member.
-    pub(super) fn is_announced(&self) -> bool {
-        self.own.is_initial() || self.source.get().is_some()
-    }
-
     fn with_rosters<T>(&self, with: impl FnOnce(Option<&[Roster]>) -> T) -> T {
         match self.source.get() {
             Some(Source::Rosters(rosters)) => with(Some(&rosters.borrow())),
@@ -222,14 +216,6 @@ impl ReplicaIdentity {
             }
     }
 
-    /// Whether this replica accepts messages from `node`, which makes `claim`.
-    pub(super) fn admits(&self, node: NodeId, claim: &Claim) -> bool {
-        let checked = self.check(node, claim);
-        checked
-            .inspect_err(|why| self.warn_of_rejection(node, claim, *why))
-            .is_ok()
-    }
-
     fn check(&self, node: NodeId, claim: &Claim) -> Result<(), Rejection> {
         let mut accepted = locked(&self.accepted);
         let previous = accepted.get(&node);
@@ -270,25 +256,10 @@ impl ReplicaIdentity {
         {
             Some((listed, _)) => sender.removed.0 > (listed.0 ^ disk.0) as u64,
             None => {
-                self.warn_of_rejection(node, &claim, rejection);
+                self.warn(node, claim.disk, describe_rejection(rejection, &claim));
                 false
             }
         }
-    }
-
-    fn warn_of_rejection(&self, node: NodeId, claim: &Claim, rejection: Rejection) {
-        let why = match (rejection, claim.standing) {
-            (Rejection::OtherDisk, Standing::Added(_)) => {
-                "dropping messages from a node for which this node's log lists another disk: \
-                 either it runs on an earlier disk, or one of the two nodes has yet to catch up \
-                 with its readmission"
-            }
-            _ => {
-                "dropping messages from a node that was a member with another disk, whose \
-                 promises it has lost: the group has to readmit it"
-            }
-        };
-        self.warn(node, claim.disk, why);
     }
 
     /// Warns once about each replica.

@@ -1,4 +1,8 @@
-//! A node that runs replicas of many groups, which share its log, socket and certificate.
+//! A node: replicas of any number of groups, which share its log, socket and certificate.
+//!
+//! A single-group node is a host too: see [`tenancy`](crate::transport::tenancy). Every start takes
+//! the same steps: `plan` validates the request, `opening` opens the log and binds the socket,
+//! `storage` checks the replica's stored state, and `replicas` runs the replica.
 
 mod disks;
 mod groups;
@@ -6,39 +10,37 @@ mod identity;
 #[cfg(feature = "monitor")]
 mod monitoring;
 mod open_disk;
+mod opening;
+mod plan;
 mod reclaim;
+mod recorder;
 mod removal;
 mod replicas;
 mod settings;
+mod storage;
+mod wiring;
 
-pub(in crate::node) use disks::{DiskLookup, PeerDisks};
 pub use groups::{GroupState, HostedGroup};
+pub(super) use plan::{ReplicaPlan, ReplicaRequest};
 pub use settings::{HostSettings, ReplicaSettings};
+pub(super) use wiring::Wiring;
 
 use super::{
-    Durability, GROUP, StartError,
-    assembly::NodeContext,
-    bootstrap::Confirmations,
-    directory::{DataDirectory, founders},
-    durability::{self, run_blocking},
-    founding::BootstrapFile,
-    liveness::LivenessMonitor,
-    participation,
+    Durability, StartError, assembly::NodeContext, bootstrap::Confirmations,
+    directory::DataDirectory, liveness::LivenessMonitor, participation, transfer_leadership,
 };
-use crate::{Endpoint, EndpointConfig, HostAddress, Identity, NetError, Stats};
+use crate::{Endpoint, HostAddress, Identity, NetError, Stats};
 use consensus_core::{
-    Boot, ClusterId, DiskId, GroupId, Lsn, NodeId,
-    runtime::{AwakeGroups, SharedDisk, close_aside},
-    service::Manage,
-    sorted::SortedMap,
-    storage::{GroupRecords, founding::Founding, wal},
+    Boot, ClusterId, DiskId, NodeId,
+    runtime::{SharedDisk, close_aside},
+    storage::wal,
 };
-use groups::{Entry, Groups};
+use disks::PeerDisks;
+use groups::Groups;
 use open_disk::OpenDisk;
-use reclaim::{Log, Reclaimer};
 use serde_json::json;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
     net::SocketAddr,
     sync::{Arc, Weak},
@@ -96,11 +98,11 @@ struct Inner {
     /// The data directory. `None` for an in-memory host.
     directory: Option<DataDirectory>,
     groups: Arc<Groups>,
-    liveness: LivenessMonitor,
+    /// `None` on a dedicated host whose group never quiesces.
+    liveness: Option<LivenessMonitor>,
     peer_disks: Arc<PeerDisks>,
     /// None if no replica has to wait for bootstrap.
     confirmations: Option<Arc<Confirmations>>,
-    frame_bytes_max: u32,
 }
 
 impl Drop for Inner {
@@ -137,111 +139,10 @@ impl Host {
     /// # Panics
     /// Outside a tokio runtime.
     pub async fn start(settings: HostSettings) -> Result<Self, StartError> {
-        let (cluster, node) = (settings.cluster, settings.node);
-        let address = settings.listen.or(settings.nodes.get(&node).copied());
-        let address = address.ok_or(StartError::Members { node, source: None })?;
-        let durability = settings.durability;
-        let directory = DataDirectory::of(&durability, &settings.files);
-        let kept = (durability.clone(), settings.files);
-        let opened = durability::open(kept, wal::Identity { cluster, node }).await?;
-        let mut guards = Vec::new();
-        let mut found = SortedMap::new();
-        let mut peer_disks = PeerDisks::default();
-        let mut confirmations = None;
-        if let Some(directory) = directory.clone() {
-            let is_blank = opened.is_blank();
-            (guards, found, peer_disks, confirmations) = run_blocking(move || {
-                let groups = directory.groups();
-                groups.make()?;
-                let guards = [&directory, &groups].map(|directory| {
-                    BootstrapFile::of_host(Arc::clone(&directory.files), &directory.dir)
-                });
-                let found = directory.found()?;
-                directory.finish_removals(&found);
-                let guards = guards.into_iter().collect::<Result<Vec<_>, _>>()?;
-                let named = guards[0].known().into_keys().collect();
-                let confirmations = Confirmations::open(&directory, is_blank, named, None)?;
-                Ok((guards, found, PeerDisks::read(&groups)?, confirmations))
-            })
-            .await?;
-        }
-        let first = guards.first().and_then(BootstrapFile::of_group_zero);
-        // Until group 0 is first started, its `founding` file may hold disk IDs that the operator
-        // has named for the cluster's initial members.
-        if let Some(named) = guards.first().filter(|_| first.is_none()) {
-            peer_disks.name(named.disks());
-        }
-        let peer_disks = Arc::new(peer_disks);
-        let groups = entries(&opened.disk, opened.records, &opened.lasts, found, first);
-        let config = EndpointConfig {
-            node,
-            boot: opened.boot,
-            disk: opened.disk_id,
-            cluster,
-            address,
-            identity: settings.identity,
-            members: BTreeMap::new(),
-            limits: settings.limits,
-            link: settings.link,
-        };
-        let frame_bytes_max = config.limits.frame_bytes_max;
-        let endpoint = Endpoint::bind_host(config)?;
-        // Group 0's file is only read here. Newly seen disks are written to `groups/founding`.
-        match guards.pop() {
-            Some(learned) => {
-                guards
-                    .iter()
-                    .for_each(|first| first.announce_disks_to(&endpoint));
-                learned.track_host_disks(&endpoint, Arc::clone(&peer_disks));
-            }
-            // An in-memory node loses its promises when it restarts, like a node with a blank disk.
-            None => Arc::clone(&peer_disks).learn_from(&endpoint),
-        }
-        let met = Arc::clone(&peer_disks);
-        let group_disks = Box::new(move |group, node| met.founder(group, node));
-        endpoint.bootstrap().set_group_disks(group_disks);
-        let endpoint = endpoint.listen();
-        endpoint.set_members(settings.nodes);
-        let node_context = NodeContext {
-            node,
-            boot: opened.boot,
-            address: endpoint.local_address()?,
-            endpoint: Arc::new(endpoint),
-            report: opened.report,
-            is_single_group: false,
-            has_liveness_probes: true,
-            awake: AwakeGroups::default(),
-            #[cfg(feature = "monitor")]
-            durations: super::monitor::RequestDurations::default(),
-        };
-        let disk = OpenDisk::new(opened.disk);
-        let groups = Arc::new(Groups::new(groups));
-        let reclaimer = Reclaimer {
-            disk: disk.clone(),
-            groups: Arc::clone(&groups),
-            log: directory
-                .clone()
-                .map(|directory| Log::new(directory, &durability)),
-        };
-        node_context.endpoint.spawn(reclaimer.run());
-        let inner = Arc::new(Inner {
-            liveness: LivenessMonitor::start(&node_context.endpoint),
-            cluster,
-            disk_id: opened.disk_id,
-            node_context,
-            disk,
-            durability,
-            directory,
-            groups,
-            peer_disks,
-            confirmations,
-            frame_bytes_max,
-        });
-        let endpoint = &inner.node_context.endpoint;
-        let observation = Arc::downgrade(&inner);
-        let text = move || observation.upgrade().map_or_else(String::new, |i| i.text());
-        endpoint.serve_groups(Box::new(text));
-        Ok(Self { inner })
+        let nodes = settings.nodes.clone();
+        let host = Self::open(settings, None).await?;
+        host.connect(nodes.into_iter().map(|(node, address)| (node, [address])));
+        Ok(host)
     }
 
     /// Lists every group that has a replica or log records on this host, running or not.
@@ -353,18 +254,10 @@ impl Host {
         // stops its own replica.
         inner.groups.close();
         let running = inner.groups.running();
-        let farthest = self.round_trips().into_values().max().unwrap_or_default();
         // Ask every replica, because the status names only one leader even if there are many
         // shards. Replicas that lead nothing reject the request immediately.
-        let handed = running.iter();
-        let handed = handed.map(|control| control.handle.manage(Manage::Transfer(None)));
-        let handed = futures_util::future::join_all(handed);
-        let round_trip = farthest + AwakeGroups::queue_of(running.len());
-        let _ = timeout(
-            consensus_core::runtime::hand_over_within(round_trip),
-            handed,
-        )
-        .await;
+        let handles = running.iter().map(|control| control.handle.clone());
+        transfer_leadership(&inner.node_context.endpoint, handles.collect()).await;
         running.iter().for_each(|control| (control.stop)());
         let in_use = [GroupState::Running, GroupState::Changing];
         let ended = inner.groups.wait(|all| {
@@ -460,38 +353,4 @@ impl Inner {
         }
         status.to_string()
     }
-}
-
-/// Builds the entry of each group from the freshly opened log. A crash can undo the release of a
-/// removed replica's records, so these are released again.
-fn entries(
-    disk: &SharedDisk,
-    mut records: BTreeMap<GroupId, GroupRecords>,
-    lasts: &BTreeMap<GroupId, Lsn>,
-    mut found: SortedMap<GroupId, Founding>,
-    first: Option<Founding>,
-) -> BTreeMap<GroupId, Entry> {
-    found.extend(first.map(|first| (GROUP, first)));
-    let groups: BTreeSet<_> = lasts.keys().chain(found.keys()).copied().collect();
-    let entry = |group: GroupId| {
-        let founding = found.remove(&group).unwrap_or_default();
-        let last = lasts.get(&group).copied().unwrap_or_default();
-        let records = records.remove(&group).unwrap_or_default();
-        if records
-            .first()
-            .is_some_and(|first| first <= founding.removed)
-        {
-            disk.release(group, founding.removed.next());
-        }
-        let entry = Entry {
-            founders: founders(&founding),
-            protocol: founding.protocol,
-            records: records.into_memory(),
-            last,
-            removed: founding.removed,
-            ..Entry::default()
-        };
-        (group, entry)
-    };
-    groups.into_iter().map(entry).collect()
 }

@@ -3,7 +3,10 @@
 use super::*;
 use crate::{
     ClusterCa, hostile,
-    transport::snapshots::tests::{Warnings, until},
+    transport::{
+        snapshots::tests::{Warnings, until},
+        stats::Counter,
+    },
 };
 use consensus_core::{Boot, ClusterId, Index, contract::replicated_log::Membership};
 use quinn::{RecvStream, SendStream};
@@ -158,7 +161,9 @@ async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
 async fn a_node_of_the_first_release_with_another_disk_than_before_is_refused_with_the_way_out() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind(&authority);
-    endpoint.set_bootstrap_disks(&[(THREE, DiskId(77))].into());
+    endpoint
+        .bootstrap()
+        .set_group_disks(Box::new(|_, _| Some(DiskId(77))));
     for (newest, why) in [(1, "upgrade that node"), (2, "readmit it")] {
         let hello = hostile::Hello {
             versions: (1, newest),
@@ -168,6 +173,12 @@ async fn a_node_of_the_first_release_with_another_disk_than_before_is_refused_wi
         let refused = dialled.connection.closed().await.to_string();
         assert!(refused.contains(why), "{refused}");
     }
+}
+
+fn bind_shared(authority: &ClusterCa) -> Endpoint {
+    let endpoint = Endpoint::bind_idle(config(authority), Tenancy::Shared).unwrap();
+    endpoint.listen();
+    endpoint
 }
 
 /// Waits until node 3 is connected with `disk`.
@@ -180,9 +191,9 @@ async fn connected(endpoint: &Endpoint, disk: DiskId) {
 #[tokio::test]
 async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_better() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
+    let endpoint = bind_shared(&authority);
     let [first, second, third] = [77, 78, 79].map(|device: u128| DiskId(device << 64));
-    endpoint.set_bootstrap_disks(&[(THREE, first)].into());
+    endpoint.set_first_disks(&[(THREE, first)].into());
     let hello = |disk: DiskId| hostile::Hello {
         disk: disk.0,
         ..hostile::Hello::of(CLUSTER, THREE.0, 1)
@@ -206,12 +217,45 @@ async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_bet
     connected(&endpoint, second).await;
 }
 
+#[tokio::test]
+async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_replica_runs() {
+    let authority = ClusterCa::generate(CLUSTER).unwrap();
+    let endpoint = bind_shared(&authority);
+    let (zero, [first, blank]) = (
+        GroupId(0),
+        [77, 78].map(|device: u128| DiskId(device << 64)),
+    );
+    endpoint
+        .bootstrap()
+        .set_group_disks(Box::new(move |_, _| Some(first)));
+    endpoint.set_first_disks(&[(THREE, first)].into());
+    let hello = |disk: DiskId| hostile::Hello {
+        disk: disk.0,
+        ..hostile::Hello::of(CLUSTER, THREE.0, 1)
+    };
+    let peer = endpoint.shared.peer_table.find(THREE).unwrap();
+    let dropped = |group| endpoint.shared.reason_not_to_admit(&peer, group);
+
+    let _blank = dial(&endpoint, &authority, &hello(blank)).await;
+    connected(&endpoint, blank).await;
+    assert_eq!(dropped(zero), Some(Counter::DroppedEarly));
+    endpoint.follow_rosters(OwnDisk::initial(endpoint.shared.hello.disk), None);
+    assert_eq!(dropped(zero), Some(Counter::OtherDisk));
+    assert_eq!((dropped(GroupId(1)), peer.is_connected()), (None, true));
+
+    let _first = dial(&endpoint, &authority, &hello(first)).await;
+    connected(&endpoint, first).await;
+    assert_eq!(dropped(zero), None);
+    endpoint.forget(zero);
+    assert_eq!(dropped(zero), Some(Counter::DroppedEarly));
+}
+
 /// Otherwise peers with lagging logs would mistake it for the initial member, which had another
 /// disk.
 #[tokio::test]
 async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
+    let endpoint = bind_shared(&authority);
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
     let says_joined = async || {
         let (dialled, (_send, mut answer)) = dial(&endpoint, &authority, &hello).await;
@@ -236,7 +280,7 @@ async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
 #[tokio::test]
 async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = Endpoint::bind_host(config(&authority)).unwrap().listen();
+    let endpoint = bind_shared(&authority);
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
     let dialled = dial_silently(&endpoint, &authority).await;
     // Let the host build its hello. If it is slower, that hello already has the new claim.
@@ -257,7 +301,9 @@ async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host
 #[tokio::test]
 async fn only_nodes_are_sent_the_frames_of_a_claim() {
     let config = config(&ClusterCa::generate(CLUSTER).unwrap());
-    let endpoint = Endpoint::bind_as(config, Joins::Again(Index(9))).unwrap();
+    let own_disk = OwnDisk::replacement(config.disk);
+    let endpoint = Endpoint::bind(config).unwrap();
+    endpoint.follow_rosters(own_disk, None);
     let told = |role| endpoint.shared.hello_to(role).details.is_some();
     let roles = [Role::Node(THREE), Role::Client, Role::Operator];
     assert_eq!(roles.map(told), [true, false, false]);

@@ -2,7 +2,7 @@
 //! results and drop reports.
 
 use super::Endpoint;
-use consensus_core::{DiskId, GroupId, NodeId, admission::Claim};
+use consensus_core::{DiskId, GroupId, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 impl Endpoint {
@@ -75,14 +75,6 @@ impl Endpoint {
     ) -> Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync + 'static> {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node| shared.upgrade()?.peer_table.find(node)?.disk())
-    }
-
-    /// Returns a node's last claim for group 0.
-    pub(crate) fn weak_claims(
-        &self,
-    ) -> Box<dyn Fn(NodeId) -> Option<Claim> + Send + Sync + 'static> {
-        let shared = Arc::downgrade(&self.shared);
-        Box::new(move |node| shared.upgrade()?.peer_table.find(node)?.claim())
     }
 
     /// Like [`weak_last_disks`](Self::weak_last_disks), but only for nodes that are connected now.

@@ -1,9 +1,10 @@
 //! Which of two machines under one node ID stays connected. `consensus-core` tests the admission rule.
 
 use super::*;
+use crate::transport::admission::Admissions;
 use consensus_core::{
     Index,
-    admission::Standing,
+    admission::{OwnDisk, Roster, Standing},
     contract::replicated_log::{Member, Membership},
 };
 
@@ -35,9 +36,15 @@ fn connects(
         claim: Some(Claim::new(DiskId(1 << 64), first)),
         ..ConnectedPeer::default()
     };
-    let (claim, rosters) = (Claim::new(DiskId(2 << 64), second), [roster]);
+    let claim = Claim::new(DiskId(2 << 64), second);
+    let admissions = Admissions::new(OwnDisk::initial(DiskId(9))).with_rosters([roster].into());
+    let policy = DiskPolicy {
+        admissions: &admissions,
+        accepted,
+        bootstrap_disk: None,
+    };
     [false, true].map(|is_free| {
-        let checked = peer.check_disk((PEER, &claim), (Some(&rosters), accepted), is_free);
+        let checked = peer.check_disk((PEER, &claim), &policy, is_free);
         checked.is_ok()
     })
 }

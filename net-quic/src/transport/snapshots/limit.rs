@@ -6,7 +6,10 @@
 
 use super::SnapshotTransfers;
 use crate::Inbound;
-use crate::transport::bulk::{self, BulkError, TransferMessage};
+use crate::transport::{
+    bulk::{self, BulkError, TransferMessage},
+    tenancy::Tenancy,
+};
 use consensus_core::{Lsn, NodeId, sorted::SortedSet};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
@@ -145,21 +148,13 @@ impl SessionLimit {
         }
     }
 
-    /// Wraps `inbound` so that messages wait until the replica accepts them.
-    pub(crate) fn delay<I>(self: &Arc<Self>, inbound: I) -> GatedInbound<I> {
+    /// Keeps messages from `inbound` until the replica accepts them. On a dedicated host they wait.
+    /// On streams that groups share they are dropped, and the protocol resends them.
+    pub(crate) fn gate<I>(self: &Arc<Self>, inbound: I, tenancy: Tenancy) -> GatedInbound<I> {
         GatedInbound {
             inbound,
             limit: Arc::clone(self),
-            waits: true,
-        }
-    }
-
-    /// Like [`delay`](Self::delay), for streams that groups share: early messages are dropped, and
-    /// the protocol resends them.
-    pub(crate) fn admit<I>(self: &Arc<Self>, inbound: I) -> GatedInbound<I> {
-        GatedInbound {
-            waits: false,
-            ..self.delay(inbound)
+            waits: !tenancy.is_shared(),
         }
     }
 

@@ -4,6 +4,7 @@ mod writing;
 
 use super::*;
 use crate::transport::bulk;
+use crate::transport::tenancy::Tenancy;
 use crate::{
     ClusterCa, Endpoint, EndpointConfig, Inbound, Limits, Role,
     transport::endpoint::CONCURRENT_SNAPSHOTS_MAX,
@@ -409,7 +410,7 @@ async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_
     let joins = transfers(one, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let (sender, mut arrived) = mpsc::unbounded_channel();
-    let inbound = limit.admit(Arrivals(sender.clone()));
+    let inbound = limit.gate(Arrivals(sender.clone()), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
     assert!(arrived.try_recv().is_err(), "it would apply entries");
     assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, None);
@@ -418,7 +419,7 @@ async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_
     transfers(two, "two").tell_limit(Arc::new(knows));
     let told = joins.ask_limit(&limit, LimitQuery::Everyone).await;
     assert_eq!(told, Some(7));
-    let waits = limit.delay(Arrivals(sender));
+    let waits = limit.gate(Arrivals(sender), Tenancy::Dedicated);
     let waiting = tokio::spawn(async move { waits.receive(NodeId(2), 2, 1).await });
     limit.learn(7);
     waiting.await.unwrap();
@@ -445,7 +446,7 @@ async fn a_node_that_has_refused_is_asked_again_when_it_runs_the_group() {
     let founds = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
     transfers(two, "two").tell_limit(Arc::clone(&founds));
     let (sender, _arrived) = mpsc::unbounded_channel();
-    let inbound = limit.admit(Arrivals(sender));
+    let inbound = limit.gate(Arrivals(sender), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
     let answer = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
     assert_eq!(answer.await, Some(limit::RoundResult::AskAgain));
@@ -470,7 +471,10 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let founds = transfers(one, "one");
     let limit = known(false);
     let (sender, _arrived) = mpsc::unbounded_channel();
-    limit.admit(Arrivals(sender)).receive(NodeId(2), 1, 1).await;
+    limit
+        .gate(Arrivals(sender), Tenancy::Shared)
+        .receive(NodeId(2), 1, 1)
+        .await;
     assert_eq!(founds.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
 }
 

@@ -136,16 +136,9 @@ fn a_node_that_has_missed_a_readmission_and_the_new_disk_reach_each_other() {
 fn a_disk_that_comes_back_after_its_successor_is_rejected() {
     let (behind, old) = (first(DISK, DISK), added(DISK, 9, 9));
     assert!(reaches(&old, &behind));
-    assert!(behind.admits(THREE, &Claim::new(EMPTY, Standing::Added(Index(14)))));
+    let successor = Claim::new(EMPTY, Standing::Added(Index(14)));
+    assert_eq!(behind.check(THREE, &successor), Ok(()));
     assert!(!reaches(&old, &behind));
-}
-
-#[test]
-fn a_joining_replica_of_the_first_group_waits_until_the_hello_says_so() {
-    let three = joining(EMPTY, 0);
-    assert!(!three.is_announced() && initial(DISK).is_announced());
-    give_log(&three, UNNAMED, (0, 0));
-    assert!(three.is_announced());
 }
 
 #[test]

@@ -1,0 +1,258 @@
+//! The first half of every node's start: opens the log and binds the socket. `replicas` has the
+//! second half.
+
+use super::{
+    Host, HostSettings, Inner, ReplicaPlan,
+    disks::PeerDisks,
+    groups::{Entry, Groups},
+    open_disk::OpenDisk,
+    reclaim::{Log, Reclaimer},
+    recorder,
+};
+use crate::{
+    Endpoint, EndpointConfig,
+    node::{
+        GROUP, StartError,
+        assembly::NodeContext,
+        bootstrap::Confirmations,
+        directory::{DataDirectory, founders},
+        durability::{self, run_blocking},
+        founding::{BootstrapFile, ExpectedBootstrap},
+        liveness::LivenessMonitor,
+    },
+    transport::tenancy::Tenancy,
+};
+use consensus_core::{
+    GroupId, Lsn, NodeId,
+    runtime::{AwakeGroups, SharedDisk},
+    sorted::SortedMap,
+    storage::{GroupRecords, founding::Founding, wal},
+};
+use futures_util::future::BoxFuture;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    net::SocketAddr,
+    sync::Arc,
+};
+
+/// The files of a data directory besides the log. Empty for an in-memory node.
+#[derive(Default)]
+struct Metadata {
+    /// The `founding` file of the data directory, which belongs to group 0.
+    root: Option<BootstrapFile>,
+    /// `groups/founding`, which only a shared host has.
+    peers: Option<BootstrapFile>,
+    /// The `founding` file of each group that was ever started here.
+    groups: SortedMap<GroupId, Founding>,
+    peer_disks: PeerDisks,
+    confirmations: Option<Arc<Confirmations>>,
+}
+
+impl Metadata {
+    /// `logged` are the groups that have written records. Blocks on the disk.
+    fn read(
+        directory: &DataDirectory,
+        tenancy: Tenancy,
+        logged: &[GroupId],
+    ) -> Result<Self, StartError> {
+        let root = BootstrapFile::read(directory)?;
+        let mut groups = directory.found()?;
+        directory.finish_removals(&groups);
+        // A dedicated host reads these too: its directory may have belonged to a shared one.
+        let mut peer_disks = PeerDisks::read(&directory.groups())?;
+        let peers = match tenancy {
+            Tenancy::Shared => {
+                directory.groups().make()?;
+                Some(BootstrapFile::read(&directory.groups())?)
+            }
+            Tenancy::Dedicated => {
+                // Detect a shared host's data directory whose `groups` subdirectory has been lost.
+                for group in logged {
+                    directory.group(*group).founding(*group, true)?;
+                }
+                peer_disks.stop_writing();
+                None
+            }
+        };
+        match root.of_group_zero() {
+            Some(founding) => drop(groups.insert(GROUP, founding)),
+            // Until group 0 is first started, the file may hold disk IDs that the operator has
+            // named for the cluster's initial members.
+            None => peer_disks.name(root.disks()),
+        }
+        let named = root.known().into_keys().collect();
+        Ok(Self {
+            confirmations: Confirmations::open(directory, logged.is_empty(), named)?,
+            root: Some(root),
+            peers,
+            groups,
+            peer_disks,
+        })
+    }
+}
+
+/// Rejects a directory that a dedicated host cannot serve, without changing it. Blocks on the disk.
+fn check_dedicated(
+    directory: DataDirectory,
+    expected: &ExpectedBootstrap,
+) -> Result<(), StartError> {
+    match directory.others(iter::empty())? {
+        groups if groups.is_empty() => {
+            BootstrapFile::check(&directory, (GROUP, false), expected).map(drop)
+        }
+        groups => Err(StartError::MoreGroups {
+            dir: directory.dir,
+            groups,
+        }),
+    }
+}
+
+impl Host {
+    /// Opens the log and binds the socket. With an `only` replica, the host is dedicated to it.
+    /// The caller still has to [`connect`](Self::connect) the host.
+    ///
+    /// Boxed, so that it is not compiled again in every crate that starts a node.
+    pub(in crate::node) fn open(
+        settings: HostSettings,
+        only: Option<&ReplicaPlan>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        // All nodes of a group that may quiesce are monitored, so those without a replica of it
+        // send liveness probes too.
+        let has_liveness_probes = only.is_none_or(|plan| plan.may_quiesce);
+        let only = only.map(|plan| plan.expected.clone());
+        Box::pin(open(settings, only, has_liveness_probes))
+    }
+
+    /// Starts accepting connections, and dials the other nodes at these addresses.
+    pub(in crate::node) fn connect<A: IntoIterator<Item = SocketAddr>>(
+        &self,
+        addresses: impl IntoIterator<Item = (NodeId, A)>,
+    ) {
+        let endpoint = &self.inner.node_context.endpoint;
+        endpoint.listen();
+        endpoint.tell(addresses);
+    }
+}
+
+async fn open(
+    settings: HostSettings,
+    only: Option<ExpectedBootstrap>,
+    has_liveness_probes: bool,
+) -> Result<Host, StartError> {
+    let (cluster, node, durability) = (settings.cluster, settings.node, settings.durability);
+    let tenancy = match only {
+        Some(_) => Tenancy::Dedicated,
+        None => Tenancy::Shared,
+    };
+    let address = settings.listen.or(settings.nodes.get(&node).copied());
+    let address = address.ok_or(StartError::Members { node, source: None })?;
+    let directory = DataDirectory::of(&durability, &settings.files);
+    if let Some((directory, expected)) = directory.clone().zip(only) {
+        // Check before opening the log, which advances the boot number.
+        run_blocking(move || check_dedicated(directory, &expected)).await?;
+    }
+    let storage = (durability.clone(), settings.files);
+    let opened = durability::open(storage, wal::Identity { cluster, node }).await?;
+    let metadata = match (directory.clone(), opened.logged()) {
+        (Some(directory), logged) => {
+            run_blocking(move || Metadata::read(&directory, tenancy, &logged)).await?
+        }
+        (None, _) => Metadata::default(),
+    };
+    let groups = entries(&opened.disk, opened.records, &opened.lasts, metadata.groups);
+    let config = EndpointConfig {
+        node,
+        boot: opened.boot,
+        disk: opened.disk_id,
+        cluster,
+        address,
+        identity: settings.identity,
+        members: BTreeMap::new(),
+        limits: settings.limits,
+        link: settings.link,
+    };
+    let endpoint = Endpoint::bind_idle(config, tenancy)?;
+    if let Some(root) = &metadata.root {
+        root.announce_disks_to(&endpoint);
+    }
+    let peer_disks = Arc::new(metadata.peer_disks);
+    let registry = Arc::clone(&peer_disks);
+    let group_disks = Box::new(move |group, node| registry.founder(group, node));
+    endpoint.bootstrap().set_group_disks(group_disks);
+    let inner = Arc::new(Inner {
+        liveness: has_liveness_probes.then(|| LivenessMonitor::start(&endpoint)),
+        node_context: NodeContext {
+            node,
+            boot: opened.boot,
+            address: endpoint.local_address()?,
+            endpoint: Arc::new(endpoint),
+            report: opened.report,
+            tenancy,
+            has_liveness_probes,
+            awake: AwakeGroups::default(),
+            #[cfg(feature = "monitor")]
+            durations: crate::node::monitor::RequestDurations::default(),
+        },
+        cluster,
+        disk_id: opened.disk_id,
+        disk: OpenDisk::new(opened.disk),
+        durability,
+        directory,
+        groups: Arc::new(Groups::new(groups)),
+        peer_disks,
+        confirmations: metadata.confirmations,
+    });
+    if tenancy.is_shared() {
+        start_shared_tasks(&inner, metadata.peers);
+    }
+    Ok(Host { inner })
+}
+
+/// Starts the work that a shared host does even while it runs no replica.
+fn start_shared_tasks(inner: &Arc<Inner>, peers: Option<BootstrapFile>) {
+    let endpoint = &inner.node_context.endpoint;
+    recorder::start(endpoint, Arc::clone(&inner.peer_disks), peers);
+    let log = inner.directory.clone();
+    let reclaimer = Reclaimer {
+        disk: inner.disk.clone(),
+        groups: Arc::clone(&inner.groups),
+        log: log.map(|directory| Log::new(directory, &inner.durability)),
+    };
+    endpoint.spawn(reclaimer.run());
+    let host = Arc::downgrade(inner);
+    let text = move || host.upgrade().map_or_else(String::new, |host| host.text());
+    endpoint.serve_groups(Box::new(text));
+}
+
+/// Builds the entry of each group from the freshly opened log. A crash can undo the release of a
+/// removed replica's records, so these are released again.
+fn entries(
+    disk: &SharedDisk,
+    mut records: BTreeMap<GroupId, GroupRecords>,
+    lasts: &BTreeMap<GroupId, Lsn>,
+    mut found: SortedMap<GroupId, Founding>,
+) -> BTreeMap<GroupId, Entry> {
+    let groups: BTreeSet<_> = lasts.keys().chain(found.keys()).copied().collect();
+    let entry = |group: GroupId| {
+        let founding = found.remove(&group).unwrap_or_default();
+        let last = lasts.get(&group).copied().unwrap_or_default();
+        let records = records.remove(&group).unwrap_or_default();
+        if records
+            .first()
+            .is_some_and(|first| first <= founding.removed)
+        {
+            disk.release(group, founding.removed.next());
+        }
+        let entry = Entry {
+            founders: founders(&founding),
+            protocol: founding.protocol,
+            records: records.into_memory(),
+            last,
+            removed: founding.removed,
+            ..Entry::default()
+        };
+        (group, entry)
+    };
+    groups.into_iter().map(entry).collect()
+}

@@ -1,0 +1,146 @@
+//! The validated description of a replica that is about to start.
+//!
+//! A plan is not generic over the protocol, so the code that follows it is compiled only once.
+
+use super::ReplicaSettings;
+use crate::{
+    node::{
+        GROUP, StartError, cluster_settings, founding::ExpectedBootstrap, joins::Arrival,
+        liveness::RESERVED, random_u64,
+    },
+    transport::cluster_settings::Values,
+};
+use consensus_core::{
+    Contract, GroupId, Index, Members, NodeId,
+    runtime::{self, Runnable},
+};
+
+/// What the caller of a start has asked for.
+pub(in crate::node) struct ReplicaRequest {
+    pub(in crate::node) node: NodeId,
+    pub(in crate::node) group: GroupId,
+    /// The initial members. May include `node` even if it is being readmitted.
+    pub(in crate::node) founders: Vec<NodeId>,
+    pub(in crate::node) arrival: Arrival,
+    pub(in crate::node) runtime: runtime::Options,
+}
+
+impl ReplicaRequest {
+    /// The members with which the protocol starts. `readmits` is true if the protocol can give an
+    /// initial member a new disk.
+    fn members(&self, contract: Contract, readmits: bool) -> Result<Members, StartError> {
+        let (node, group) = (self.node, self.group);
+        if group == RESERVED {
+            return Err(StartError::Permanent { group });
+        }
+        let is_founder = self.arrival == Arrival::Founder;
+        let founders = self.founders.iter().copied();
+        let members = Members::new(founders.filter(|founder| is_founder || *founder != node));
+        let members = members.map_err(|source| StartError::Members {
+            node,
+            source: Some(source),
+        })?;
+        let is_listed = self.founders.contains(&node);
+        let has_log = contract == Contract::ReplicatedLog;
+        let may_start = match self.arrival {
+            Arrival::Founder => is_listed,
+            Arrival::NewNode => has_log && !is_listed,
+            // With a fixed set of node IDs, an unlisted node would be mistaken for another initial
+            // member. Such a protocol has several logs, and only the hello, which belongs to
+            // group 0, has room for a claim about each.
+            Arrival::Replacement { .. } => has_log || (readmits && is_listed && group == GROUP),
+        };
+        may_start
+            .then_some(members)
+            .ok_or(StartError::Members { node, source: None })
+    }
+}
+
+/// A replica that its protocol can run.
+pub(in crate::node) struct ReplicaPlan {
+    pub(super) group: GroupId,
+    /// The initial members as the caller has listed them.
+    pub(super) founders: Vec<NodeId>,
+    pub(super) expected: ExpectedBootstrap,
+    pub(super) arrival: Arrival,
+    pub(super) runtime: runtime::Options,
+    pub(super) cluster_settings: Values,
+    /// Some member of the group runs a replica that elects a leader, and so may quiesce.
+    pub(super) may_quiesce: bool,
+}
+
+impl ReplicaPlan {
+    /// # Errors
+    /// If the node cannot be a member of the group in this way. Invalid options are reported later,
+    /// when the protocol starts.
+    pub(in crate::node) fn new<A: Runnable>(
+        request: ReplicaRequest,
+        protocol: &A::Options,
+    ) -> Result<Self, StartError> {
+        let expected = ExpectedBootstrap {
+            protocol: A::NAME,
+            founders: request.members(A::CONTRACT, A::READMITS)?,
+        };
+        let elects = |members: &Members, node| {
+            A::config(protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
+        };
+        Self::of(request, expected, cluster_settings::<A>(protocol), &elects)
+    }
+
+    fn of(
+        request: ReplicaRequest,
+        expected: ExpectedBootstrap,
+        cluster_settings: Values,
+        elects: &dyn Fn(&Members, NodeId) -> bool,
+    ) -> Result<Self, StartError> {
+        let members = &expected.founders;
+        let has_replica = elects(members, request.node);
+        let may_quiesce = has_replica || members.iter().any(|member| elects(members, member));
+        let arrival = match request.arrival {
+            // A node without a replica has made no promises, and has no log that could list it.
+            Arrival::Replacement { .. } if !has_replica => Arrival::NewNode,
+            arrival => arrival,
+        };
+        Ok(Self {
+            group: request.group,
+            founders: request.founders,
+            expected,
+            arrival,
+            runtime: runtime::Options {
+                seed: random_u64()?,
+                ..request.runtime
+            },
+            cluster_settings,
+            may_quiesce,
+        })
+    }
+
+    /// The plan for a replica on a shared host, and its protocol's options.
+    pub(super) fn hosted<A: Runnable>(
+        node: NodeId,
+        settings: ReplicaSettings<A>,
+    ) -> Result<(Self, A::Options), StartError> {
+        // Only group 0 may add a new node without a disk ID, because single-group nodes can join
+        // it. Messages of other groups name the replica that they are meant for.
+        let may_be_unnamed = settings.group == GROUP && !settings.founders.contains(&node);
+        let request = ReplicaRequest {
+            node,
+            group: settings.group,
+            founders: settings.founders.into_iter().collect(),
+            arrival: match settings.joins {
+                false => Arrival::Founder,
+                true => Arrival::Replacement {
+                    unnamed_from: may_be_unnamed.then_some(Index(1)),
+                },
+            },
+            runtime: settings.runtime,
+        };
+        let plan = Self::new::<A>(request, &settings.protocol)?;
+        Ok((plan, settings.protocol))
+    }
+
+    /// Whether the replica was added after bootstrap.
+    pub(super) fn joins(&self) -> bool {
+        self.arrival != Arrival::Founder
+    }
+}

@@ -1,0 +1,76 @@
+//! The task that records the disks of peers as they connect.
+
+use super::disks::{DiskLookup, PeerDisks};
+use crate::{Endpoint, node::founding::BootstrapFile};
+use consensus_core::{DiskId, NodeId, platform};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// How often a failed write of the peers' disk IDs is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+struct Recorder {
+    registry: Arc<PeerDisks>,
+    connected: DiskLookup,
+    file: BootstrapFile,
+    /// The last attempt to write `file` failed.
+    has_failed_write: bool,
+}
+
+/// Adds the disk of each peer that connects to `registry`, where it is enforced immediately, and to
+/// `file`. An in-memory node has no file.
+pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<BootstrapFile>) {
+    let (mut seen, connected) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
+    let Some(file) = file else {
+        return endpoint.spawn(async move {
+            while seen.changed().await.is_ok() {
+                let disks = seen.borrow_and_update().clone();
+                registry.learn(&disks, &connected);
+            }
+        });
+    };
+    file.announce_disks_to(endpoint);
+    let mut recorder = Recorder {
+        registry,
+        connected,
+        file,
+        has_failed_write: false,
+    };
+    let writers = endpoint.directory_writers();
+    let bootstrap = Arc::clone(endpoint.bootstrap());
+    endpoint.spawn(async move {
+        loop {
+            match timeout(RETRY_INTERVAL, seen.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return,
+                Err(_) if recorder.has_failed_write || recorder.registry.has_unsaved() => {}
+                Err(_) => continue,
+            }
+            let (writers, disks) = (Arc::clone(&writers), seen.borrow_and_update().clone());
+            let written = platform::spawn_blocking(move || {
+                // The endpoint may have shut down while this closure was queued. Another node may
+                // own the directory by now.
+                if let Ok(_permit) = writers.try_acquire() {
+                    recorder.learn(&disks);
+                }
+                recorder
+            });
+            let Ok(written) = written.await else { return };
+            recorder = written;
+            // A disk is confirmed to its node only once it is durable here.
+            bootstrap.record(&recorder.file.known());
+        }
+    });
+}
+
+impl Recorder {
+    /// Blocks on the disk.
+    fn learn(&mut self, disks: &BTreeMap<NodeId, DiskId>) {
+        self.registry.learn(disks, &self.connected);
+        let written = self.file.add_disks(disks);
+        if let (Err(error), false) = (&written, self.has_failed_write) {
+            super::disks::warn_of_unsaved(error);
+        }
+        self.has_failed_write = written.is_err();
+    }
+}

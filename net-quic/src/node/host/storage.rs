@@ -1,0 +1,138 @@
+//! Loads the stored state of a replica, and checks that the replica may start from it.
+
+use super::{Inner, ReplicaPlan, recorder};
+use crate::node::{
+    StartError,
+    founding::{BootstrapFile, DiskState, InitialMembersOf},
+};
+use consensus_core::{
+    DiskId, Lsn, NodeId,
+    storage::{GroupRecords, Recovered, founding::Founding, snapshots::SnapshotStore, wal},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The state from which a replica starts.
+#[derive(Default)]
+pub(super) struct ReplicaStorage {
+    pub(super) records: GroupRecords,
+    /// The last record of the group on this disk.
+    pub(super) last: Lsn,
+    /// Records up to this LSN belong to replicas that were removed from this node.
+    pub(super) removed: Lsn,
+    /// `None` on an in-memory host, like `file`.
+    pub(super) snapshots: Option<SnapshotStore>,
+    file: Option<BootstrapFile>,
+    /// The content that `file` should have, once the start has been validated.
+    update: Option<Founding>,
+    /// The disks with which the other initial members bootstrapped the group, as far as known.
+    founding_disks: BTreeMap<NodeId, DiskId>,
+}
+
+impl ReplicaStorage {
+    /// Reads the state. `records` are those that were recovered when the log was opened, or `None`
+    /// if they have to be read from disk. Blocks on the disk.
+    pub(super) fn read(
+        host: &Inner,
+        plan: &ReplicaPlan,
+        records: Option<Vec<Recovered>>,
+        last: Lsn,
+    ) -> Result<Self, StartError> {
+        let group = plan.group;
+        let check_not_removed = |removed| match removed > Lsn::ZERO && !plan.joins() {
+            true => Err(StartError::Removed { group }),
+            false => Ok(removed),
+        };
+        let Some(root) = &host.directory else {
+            return Ok(Self {
+                last,
+                // An in-memory replica that has stopped has lost its promises, like a removed one.
+                removed: check_not_removed(last)?,
+                ..Self::default()
+            });
+        };
+        let mut records = match records {
+            Some(records) => records.into(),
+            None if host.disk.with(|disk| disk.is_written(group)) == Some(false) => {
+                wal::read_unwritten_group(&*root.files, &root.dir, group, last)?.into()
+            }
+            None => match host.disk.with(|disk| disk.reader()).flatten() {
+                Some(reader) => GroupRecords::on_disk(reader, group, last),
+                None => wal::read_group(&*root.files, &root.dir, group, last)?.into(),
+            },
+        };
+        let directory = root.group(group);
+        let file = BootstrapFile::check(&directory, (group, last > Lsn::ZERO), &plan.expected)?;
+        directory.make()?;
+        let removed = check_not_removed(file.removed())?;
+        if file.is_tombstone() {
+            // An interrupted removal may have left snapshots behind.
+            directory.remove_snapshots()?;
+        }
+        records.skip_through(removed);
+        Ok(Self {
+            records,
+            last,
+            removed,
+            snapshots: Some(directory.snapshots(host.cluster)?),
+            file: Some(file),
+            ..Self::default()
+        })
+    }
+
+    /// The last record that this replica has written, not counting those of removed replicas.
+    pub(super) fn own_last(&self) -> Lsn {
+        match self.last > self.removed {
+            true => self.last,
+            false => Lsn::ZERO,
+        }
+    }
+
+    /// Compares the start with the group's `founding` file. Writes nothing.
+    pub(super) fn validate(
+        &mut self,
+        host: &Inner,
+        plan: &ReplicaPlan,
+        founders: InitialMembersOf<'_>,
+    ) -> Result<(), StartError> {
+        let (context, durable) = (&host.node_context, self.own_last());
+        let others = plan.expected.founders.others(context.node);
+        let connected = context.endpoint.weak_connected_disks();
+        let others = host.peer_disks.founding(others, connected);
+        let Some(file) = &mut self.file else {
+            self.founding_disks = others;
+            return Ok(());
+        };
+        let found = DiskState {
+            node: context.node,
+            disk: host.disk_id,
+            boot: context.boot,
+            durable,
+            records: &self.records,
+            joined: plan.joins(),
+            others,
+        };
+        self.update = file.validate_start(&plan.expected, founders, &found)?;
+        let named = self.update.as_ref().map(|update| &update.disks);
+        self.founding_disks = named.unwrap_or(file.disks()).clone();
+        Ok(())
+    }
+
+    /// Makes the validated start durable, and enforces the initial members' disks from now on.
+    /// Blocks on the disk.
+    pub(super) fn commit(&mut self, host: &Inner, plan: &ReplicaPlan) -> Result<(), StartError> {
+        if let Some((file, update)) = self.file.as_mut().zip(self.update.take()) {
+            file.write(update)?;
+        }
+        let (context, registry) = (&host.node_context, &host.peer_disks);
+        let disks = std::mem::take(&mut self.founding_disks);
+        if registry.follow(plan.group, disks, context.endpoint.weak_connected_disks()) {
+            registry.keep(Some(plan.group));
+        }
+        // A dedicated host has no `groups` directory. It adds its peers' disks to the file of its
+        // only group, which nothing else writes from here on.
+        if !context.tenancy.is_shared() {
+            recorder::start(&context.endpoint, Arc::clone(registry), self.file.take());
+        }
+        Ok(())
+    }
+}
