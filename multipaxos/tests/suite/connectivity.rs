@@ -229,5 +229,5 @@ fn a_leader_shows_which_nodes_it_hears() {
     };
     assert_eq!(is_heard_after(&|_| {}), Some(true));
     assert_eq!(is_heard_after(&|it| it.cut(leader, other)), Some(false));
-    assert_eq!(is_heard_after(&Cluster::heal), Some(true));
+    assert_eq!(is_heard_after(&|it| it.heal()), Some(true));
 }

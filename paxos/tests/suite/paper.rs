@@ -17,9 +17,9 @@ fn a_decision_takes_four_messages_a_peer_and_one_to_tell_it() {
         let token = c.propose(1, "x");
         c.settle();
         assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
-        assert_eq!(c.sent, 5 * (usize::from(n) - 1), "{n} nodes");
+        assert_eq!(c.sent.len(), 5 * (usize::from(n) - 1), "{n} nodes");
         for node in 1..=n {
-            assert_eq!(c.node(node).forced_writes, 2, "{n} nodes");
+            assert_eq!(c[node].writes, 2, "{n} nodes");
         }
     }
 }
@@ -32,7 +32,7 @@ fn a_thrifty_decision_asks_only_a_quorum() {
         let token = c.propose(1, "x");
         c.settle();
         assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
-        assert_eq!(c.sent, 4 * (q - 1) + usize::from(n) - 1, "{n} nodes");
+        assert_eq!(c.sent.len(), 4 * (q - 1) + usize::from(n) - 1, "{n} nodes");
     }
 }
 
@@ -63,9 +63,10 @@ fn thrifty() -> Options {
 #[test]
 fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     let mut c = cluster(3);
-    c.instant_disks = false;
+    c.syncs_immediately = false;
     let token = c.propose(1, "x");
-    assert_eq!(c.network[0].early, Some(Early::Authority(Lsn::ZERO)));
+    let prepare = c.network[0].2.clone();
+    assert_eq!(c[1].sent_early[0], (prepare, Early::Authority(Lsn::ZERO)));
     c.deliver(1, 2, "Prepare");
     assert!(
         !c.has(2, 1, "Promise"),
@@ -96,12 +97,12 @@ fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
 fn px_01_a_promise_survives_a_crash() {
     let mut c = cluster(3);
     c.invent(1, 2, prepare(1, 1));
-    c.instant_disks = false;
+    c.syncs_immediately = false;
     c.invent(3, 2, prepare(2, 3));
     assert!(!c.has(2, 3, "Promise"), "no promise leaves before its sync");
     c.sync(2);
     c.deliver(2, 3, "Promise");
-    c.instant_disks = true;
+    c.syncs_immediately = true;
     c.crash(2);
     c.invent(1, 2, accept(1, 1, "x"));
     assert!(c.has(2, 1, "Reject"));
@@ -112,7 +113,7 @@ fn px_01_a_promise_survives_a_crash() {
 #[test]
 fn a_promise_lost_by_a_crash_was_never_sent() {
     let mut c = cluster(3);
-    c.instant_disks = false;
+    c.syncs_immediately = false;
     c.invent(3, 2, prepare(2, 3));
     c.crash(2);
     assert!(!c.has(2, 3, "Promise"));
@@ -138,11 +139,11 @@ fn px_02_an_acceptance_survives_a_crash() {
 #[test]
 fn px_03_a_restarted_proposer_never_uses_a_ballot_twice() {
     let mut c = cluster(3);
-    c.instant_disks = false;
+    c.syncs_immediately = false;
     c.propose(1, "x");
     let old = c.lose(1, 2, "Prepare");
     c.crash(1); // Its own promise was not on disk: nothing says that ballot 1 was used.
-    c.instant_disks = true;
+    c.syncs_immediately = true;
     let token = c.propose(1, "y");
     c.invent(2, 1, promise(1, 1, None));
     c.invent(3, 1, promise(1, 1, None));
@@ -165,7 +166,7 @@ fn px_03_one_ballot_carries_one_value() {
     c.deliver(2, 1, "Accepted");
     c.invent(1, 2, accept(1, 1, "y"));
     assert!(!c.has(2, 1, "Accepted"));
-    let status = consensus_core::Protocol::status(&c.node(2).protocol);
+    let status = consensus_core::Protocol::status(&c[2].protocol);
     assert_eq!(status.refused.second_values, 1);
     c.invent(1, 2, accept(1, 1, "x"));
     assert!(c.has(2, 1, "Accepted"), "a repeat of the first is answered");
@@ -216,7 +217,7 @@ fn px_06_the_highest_ballot_decides_the_value() {
         }
         c.invent(5, 1, prepare(2, 5)); // So that 1 chooses round 3, above all of these.
         c.network.clear();
-        c.instant_disks = false;
+        c.syncs_immediately = false;
         c.propose(1, "z");
         for to in 2..=5 {
             c.deliver(1, to, "Prepare");
@@ -278,8 +279,9 @@ fn px_09_acceptances_of_different_ballots_are_not_added_up() {
         c.invent(from, 1, higher.clone());
     }
     assert!(c.fire(1, Timer::Retry));
-    c.network
-        .retain(|l| matches!(&l.message, Message::Prepare { ballot, .. } if ballot.round == 2));
+    c.network.retain(
+        |(.., message)| matches!(message, Message::Prepare { ballot, .. } if ballot.round == 2),
+    );
     for peer in [3, 4] {
         c.deliver(1, peer, "Prepare");
         c.deliver(peer, 1, "Promise");
@@ -309,7 +311,7 @@ fn duel(backoff: Backoff, most: usize) -> Option<usize> {
         let (me, rival) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
         // A proposer that backs off does not interfere: with a wait longer than a round the duel ends.
         let waits = |c: &Cluster, node: u16| {
-            let mut timers = c.node(node).timers.iter();
+            let mut timers = c[node].timers.iter();
             timers.any(|(t, after)| {
                 matches!(t, Timer::Retry(_)) && *after.end() > Duration::ZERO && node == 2
             })
@@ -333,14 +335,14 @@ fn duel(backoff: Backoff, most: usize) -> Option<usize> {
         while c.has(3, rival, "Accepted") {
             c.deliver(3, rival, "Accepted");
         }
-        c.network.retain(|l| l.to == 3 || l.from == 3);
+        c.network.retain(|(from, to, _)| *to == 3 || *from == 3);
         let decided = |node: u16| c.chosen(node, tokens[usize::from(node) - 1]).is_some();
         if decided(1) || decided(2) {
             return Some(round);
         }
     }
-    let lost = [1, 2]
-        .map(|node| consensus_core::Protocol::status(&c.node(node).protocol).preempted as usize);
+    let lost =
+        [1, 2].map(|node| consensus_core::Protocol::status(&c[node].protocol).preempted as usize);
     assert!(
         lost[0] + lost[1] >= most - 2,
         "every loss is counted: {lost:?}"
@@ -438,7 +440,7 @@ fn px_15_extreme_and_foreign_ballots_are_refused() {
     };
     c.invent(1, 2, extreme);
     assert!(c.network.is_empty(), "{:?}", c.network);
-    let refused = consensus_core::Protocol::status(&c.node(2).protocol).refused;
+    let refused = consensus_core::Protocol::status(&c[2].protocol).refused;
     assert_eq!(
         (
             refused.unsound_numbers,

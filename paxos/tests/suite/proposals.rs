@@ -23,10 +23,7 @@ fn a_rejected_proposer_outranks_at_once() {
     assert!(c.fire(1, Timer::Retry));
     c.settle();
     assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
-    assert_eq!(
-        consensus_core::Protocol::status(&c.node(1).protocol).rounds,
-        2
-    );
+    assert_eq!(consensus_core::Protocol::status(&c[1].protocol).rounds, 2);
 }
 
 /// Lost messages are sent again, and repeats of everything do no harm [Lamport01 §2.1: messages can
@@ -51,14 +48,14 @@ fn a_lossy_network_only_delays() {
     assert!(c.fire(1, Timer::Resend));
     c.settle();
     assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
-    assert!(c.node(1).timers.is_empty(), "nothing is left to wait for");
+    assert!(c[1].timers.is_empty(), "nothing is left to wait for");
 }
 
 /// How often node 1 repeats its question within ten seconds without an answer.
 fn repeats(c: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
     let (mut waited, mut repeats) = (Duration::ZERO, 0);
     loop {
-        let after = c.node(1).timers.values().next();
+        let after = c[1].timers.values().next();
         waited += *after.expect("it waits for answers").start();
         if waited > Duration::from_secs(10) {
             return repeats;
@@ -119,7 +116,7 @@ fn a_bounded_proposer_gives_up_as_undecided() {
     }
     assert!(c.fire(1, Timer::Resend));
     assert_eq!(c.told(1, token), Some(&Event::Undecided { token }));
-    assert!(c.node(1).timers.is_empty());
+    assert!(c[1].timers.is_empty());
 }
 
 /// Recovery from any prefix of a log is a legal state: promise and acceptance are one record.
@@ -162,7 +159,7 @@ fn proposals_of_one_node_share_a_ballot() {
     let mut c = cluster(3);
     let tokens = [c.propose(1, "x"), c.propose(1, "y")];
     c.settle();
-    assert_eq!(c.sent, 5 * 2);
+    assert_eq!(c.sent.len(), 5 * 2);
     for token in tokens {
         assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
     }
@@ -176,9 +173,9 @@ fn a_cancelled_proposal_is_not_answered() {
     c.input(1, Input::Request(Request::Cancel { token }));
     c.settle();
     assert_eq!(c.told(1, token), None);
-    assert!(c.node(1).timers.is_empty());
+    assert!(c[1].timers.is_empty());
     assert_eq!(
-        consensus_core::Protocol::status(&c.node(1).protocol).proposals,
+        consensus_core::Protocol::status(&c[1].protocol).proposals,
         0
     );
 }
@@ -223,6 +220,6 @@ fn learners_are_told_once() {
         value: bytes("x"),
     };
     for node in [2, 3] {
-        assert_eq!(c.node(node).events, std::slice::from_ref(&told));
+        assert_eq!(c[node].events, std::slice::from_ref(&told));
     }
 }

@@ -14,12 +14,12 @@ fn a_quiet_read_takes_one_round_trip() {
     let mut c = cluster(3);
     c.propose(1, "x");
     c.settle();
-    let (sent, written) = (c.sent, c.node(2).forced_writes);
+    let (sent, written) = (c.sent.len(), c[2].writes);
     let token = c.read(3);
     c.settle();
     assert_eq!(c.newest(3, token), Some((1, &b"x"[..])));
-    assert_eq!(c.sent - sent, 4);
-    assert_eq!(c.node(2).forced_writes, written);
+    assert_eq!(c.sent.len() - sent, 4);
+    assert_eq!(c[2].writes, written);
 }
 
 /// A quorum that reports one ballot is proof enough after all nodes have forgotten what they learned.
@@ -85,7 +85,7 @@ fn a_read_waits_for_a_living_proposer() {
     c.settle();
     assert_eq!(c.chosen(1, proposal), Some(&b"x"[..]));
     assert_eq!(c.newest(3, token), Some((1, &b"x"[..])));
-    assert!(c.node(3).timers.is_empty());
+    assert!(c[3].timers.is_empty());
 }
 
 /// A newer version that is only promised replaces nothing: the value before it is found, in a
@@ -127,7 +127,7 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     c.deliver(1, 3, "Accept");
     c.deliver(3, 1, "Accepted");
     c.network
-        .retain(|l| matches!(l.message, Message::Query { .. }));
+        .retain(|(.., message)| matches!(message, Message::Query { .. }));
     c.propose_version(1, 2, "y");
     c.deliver(1, 2, "Prepare");
     c.deliver(3, 2, "Query");
@@ -172,12 +172,12 @@ fn a_late_proposer_is_told_what_was_chosen() {
     c.propose(1, "x");
     c.settle_without(&[3]);
     c.network.clear();
-    let sent = c.sent;
+    let sent = c.sent.len();
     let token = c.propose(3, "z");
     c.deliver(3, 2, "Prepare");
     c.settle();
     assert_eq!(c.chosen(3, token), Some(&b"x"[..]));
-    assert!(c.sent - sent <= 4, "no second ballot");
+    assert!(c.sent.len() - sent <= 4, "no second ballot");
 }
 
 /// The state in old records is rewritten, a bounded number per call, and the old records are
@@ -207,17 +207,17 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
     }
     c.propose_version(1, 21, "open"); // Promised by 1 alone.
     c.network.clear();
-    let before = *c.node(1).disk.keys().last().expect("records");
+    let before = *c[1].disk.keys().last().expect("records");
     let mut calls = 0;
-    while c.node(1).released < before {
+    while c[1].released < before {
         c.input(1, Input::Reclaim(before));
         calls += 1;
         assert!(calls < 20, "a pass ends");
     }
     assert!(calls >= 3, "six keys, two a call");
-    assert!(c.node(1).disk.len() <= 13, "{:#?}", c.node(1).disk);
-    assert!(c.node(1).disk.keys().all(|lsn| *lsn >= before));
-    let full = c.node(1).protocol.clone();
+    assert!(c[1].disk.len() <= 13, "{:#?}", c[1].disk);
+    assert!(c[1].disk.keys().all(|lsn| *lsn >= before));
+    let full = c[1].protocol.clone();
     c.crash(1);
     c.crash(2);
     c.crash(3);
@@ -225,7 +225,7 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
     c.settle_without(&[3]);
     assert_eq!(c.newest(1, token), Some((20, &b"value 20"[..])));
     let count = |paxos: &paxos::Paxos| consensus_core::Protocol::status(paxos).keys;
-    assert_eq!(count(&c.node(1).protocol), count(&full));
+    assert_eq!(count(&c[1].protocol), count(&full));
 }
 
 /// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
@@ -249,7 +249,7 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_what_it_has_looked_for() {
         };
         c.input(1, Input::Request(request));
         c.settle();
-        written.push(*c.node(1).disk.keys().last().expect("records"));
+        written.push(*c[1].disk.keys().last().expect("records"));
     }
     let next = |lsn: consensus_core::Lsn| consensus_core::Lsn(lsn.0 + 1);
     // "a" is new enough and "b" is not; "a" has become old when "c" is looked at.
@@ -258,17 +258,13 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_what_it_has_looked_for() {
         c.input(1, Input::Reclaim(next(written[2])));
         c.settle();
         let held = |key: &str| {
-            c.node(1).disk.values().any(
+            c[1].disk.values().any(
                 |record| matches!(record, paxos::Record::Accepted { instance, .. } if instance.key == bytes(key)),
             )
         };
-        assert!(
-            ["a", "b", "c"].into_iter().all(held),
-            "{:#?}",
-            c.node(1).disk
-        );
+        assert!(["a", "b", "c"].into_iter().all(held), "{:#?}", c[1].disk);
     }
-    assert!(c.node(1).released > written[2], "and in the end it is done");
+    assert!(c[1].released > written[2], "and in the end it is done");
 }
 
 /// A register is rewritten as its acceptance followed by the higher promise. A crash between the
@@ -289,9 +285,10 @@ fn half_a_register_that_was_written_anew_does_not_stand_for_the_whole() {
     };
     let lsn = consensus_core::Lsn;
     let records = [accepted(), promised.clone(), accepted()];
-    c.restart_from(1, (1..).map(lsn).zip(records).collect());
+    c.node(1).disk = (1..).map(lsn).zip(records).collect();
+    c.crash(1);
     c.input(1, Input::Reclaim(lsn(3)));
-    let node = c.node(1);
+    let node = &c[1];
     let kept = node.disk.iter().filter(|(at, _)| **at >= node.released);
     assert!(
         kept.into_iter().any(|(_, record)| *record == promised),

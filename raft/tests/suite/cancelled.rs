@@ -12,7 +12,7 @@ const TOKEN: Token = Token(7);
 
 /// The events of node 1 for the token.
 fn told(group: &mut Group) -> Vec<Event> {
-    let told = std::mem::take(&mut group.node(1).out.told).into_iter();
+    let told = std::mem::take(&mut group.node(1).events).into_iter();
     let of_token = told.filter(|event| match event {
         Event::Appended { token, .. } | Event::ReadReady { token, .. } => *token == TOKEN,
         Event::Rejected { token, .. } => *token == Some(TOKEN),
@@ -52,5 +52,5 @@ fn a_proposal_that_is_cancelled_at_once_is_not_reported() {
     group.node(1).batch([propose, cancel].map(Input::Request));
     group.settle(|_, _| {});
     assert_eq!(told(&mut group), []);
-    assert_eq!(group.node(1).raft.status().commit, Index(2));
+    assert_eq!(group.node(1).protocol.status().commit, Index(2));
 }

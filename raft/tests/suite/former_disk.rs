@@ -1,7 +1,7 @@
 //! A member that no longer has what it has acknowledged, because its disk was replaced. Node 1 leads, and its log has ten
 //! entries.
 
-use crate::bare::{Node, config};
+use crate::bare::{Node, NodeExt as _, config};
 use consensus_core::{Index, Input, Protocol as _, log::Commands};
 use raft::{Message, Timer};
 
@@ -26,7 +26,7 @@ fn leader() -> Node {
     for _ in 0..9 {
         node.propose(Commands::one(b"x"));
     }
-    assert_eq!(node.raft.status().last, Index(10));
+    assert_eq!(node.protocol.status().last, Index(10));
     node
 }
 

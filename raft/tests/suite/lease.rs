@@ -1,6 +1,6 @@
 //! What a lease relies on at a follower.
 
-use crate::bare::{Node, config};
+use crate::bare::{Node, NodeExt as _, config};
 use consensus_core::{Index, Input};
 use raft::{Config, Message, Timer};
 

@@ -1,6 +1,6 @@
 //! Limits at their ends.
 
-use crate::bare::{Group, Node, config};
+use crate::bare::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Input, NodeId, Token,
     contract::replicated_log::{Event, MemberChange, Request},
@@ -45,5 +45,5 @@ fn a_learner_is_promoted_where_appends_have_no_limit() {
         changes: vec![MemberChange::Promote(NodeId(4))],
     })]);
     let is_promoted = |event: &Event| matches!(event, Event::MembersChanged { members, .. } if members.voters.len() == 4);
-    assert!(group.node(1).out.told.iter().any(is_promoted));
+    assert!(group.node(1).events.iter().any(is_promoted));
 }

@@ -1,6 +1,6 @@
 //! A node's handling of an incorrect manifest from its application or a peer.
 
-use crate::bare::{Node, config};
+use crate::bare::{Node, NodeExt as _, config};
 use consensus_core::{
     Epoch, Index, Input, NodeId, Protocol as _,
     contract::replicated_log::{Manifest, Membership, Request, SnapshotId},
@@ -16,10 +16,10 @@ fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
         node.propose(Commands::one(b"x"));
     }
     node.snapshot(Index(2), Epoch::of_term(7));
-    let before = node.raft.status();
+    let before = node.protocol.status();
     assert_eq!((before.base, before.last), (Index(2), Index(4)));
     let again = Node::start(config(1, 1), node.disk).expect("a legal disk");
-    assert_eq!(again.raft.status().last, before.last);
+    assert_eq!(again.protocol.status().last, before.last);
 }
 
 #[test]
@@ -44,6 +44,6 @@ fn a_snapshot_of_a_group_without_voters_is_refused() {
             from: NodeId(1),
             manifest: Box::new(manifest),
         })]);
-        assert_eq!(node.raft.status().last, Index(last));
+        assert_eq!(node.protocol.status().last, Index(last));
     }
 }

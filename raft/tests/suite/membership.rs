@@ -1,6 +1,6 @@
 //! The boundaries of the rules for membership changes.
 
-use crate::bare::{Group, Node, config};
+use crate::bare::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Epoch, Index, Input, NodeId, Protocol as _, Token,
     contract::replicated_log::{Event, Member, MemberChange, Membership, Request},
@@ -10,9 +10,9 @@ use raft::{Config, Message, Record, Role, Timer};
 
 /// Asks for a change. Returns whether the node has appended it.
 fn change(node: &mut Node, changes: &[MemberChange]) -> bool {
-    let (token, changes, before) = (Token(1), changes.to_vec(), node.raft.status().last);
+    let (token, changes, before) = (Token(1), changes.to_vec(), node.protocol.status().last);
     node.batch([Input::Request(Request::ChangeMembers { token, changes })]);
-    node.raft.status().last > before
+    node.protocol.status().last > before
 }
 
 fn add_learner(node: u16) -> MemberChange {
@@ -62,7 +62,7 @@ fn a_learner_that_has_responded_but_holds_no_entry_is_not_promoted() {
     for pre in [true, false] {
         leader.receive(2, Message::Vote { term, granted, pre });
     }
-    let last = leader.raft.status().last;
+    let last = leader.protocol.status().last;
     leader.receive(
         2,
         Message::Appended {
@@ -82,14 +82,14 @@ fn a_joint_membership_is_left_only_when_its_own_entry_is_committed() {
     let mut group = Group::led(5);
     let leader = group.node(1);
     leader.propose(Commands::one(b"x"));
-    let command = leader.raft.status().last;
+    let command = leader.protocol.status().last;
     let removals = [4, 5].map(|node| MemberChange::Remove(NodeId(node)));
     assert!(change(leader, &removals));
     let mut acknowledge = |matched| {
         for peer in [2, 3] {
             leader.receive(peer, Message::Appended { term: 1, matched });
         }
-        let status = leader.raft.status();
+        let status = leader.protocol.status();
         (status.commit, status.last)
     };
     let joint = command.next();
@@ -123,7 +123,7 @@ fn a_removed_voter_campaigns_until_it_knows_its_removal_as_committed() {
     let campaigns = |is_committed| {
         let mut node = after_removal(3, is_committed);
         node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
-        node.raft.status().role != Role::Follower
+        node.protocol.status().role != Role::Follower
     };
     assert_eq!([false, true].map(campaigns), [true, false]);
 }
@@ -155,7 +155,7 @@ fn only_a_candidate_that_lacks_a_committed_removal_is_told_of_it() {
 fn a_report_of_a_removal_counts_only_if_it_is_news() {
     let is_dismissed = |is_committed, index| {
         let mut node = after_removal(3, is_committed);
-        node.out.told.clear();
+        node.events.clear();
         let (term, members) = (1, Box::new(without_node_3()));
         node.receive(
             1,
@@ -166,7 +166,7 @@ fn a_report_of_a_removal_counts_only_if_it_is_news() {
             },
         );
         let is_report = |event: &Event| matches!(event, Event::MembersChanged { .. });
-        node.out.told.iter().any(is_report)
+        node.events.iter().any(is_report)
     };
     assert!(is_dismissed(false, REMOVAL));
     assert!(is_dismissed(true, REMOVAL.next()));

@@ -12,8 +12,8 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
     for (voters, answers) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
         let mut group = Group::led(voters);
         let node = group.node(1);
-        let (last, _) = node.disk.last().expect("it has voted");
-        let (mut raft, mut effects) = (node.raft.clone(), Effects::new(*last));
+        let (last, _) = node.disk.last_key_value().expect("it has voted");
+        let (mut raft, mut effects) = (node.protocol.clone(), Effects::new(*last));
         let mut batch = |raft: &mut Raft, input| {
             raft.handle(Time::ZERO, input, &mut effects);
             raft.flush(Time::ZERO, &mut effects);

@@ -1,6 +1,6 @@
 //! A node with a new disk, which replays memberships that refer to its earlier disk.
 
-use crate::bare::{Group, Node, config};
+use crate::bare::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Algorithm as _, DiskId, Epoch, Index, Input, NodeId, Protocol as _,
     admission::{OwnDisk, Standing},
@@ -54,7 +54,7 @@ fn log(length: usize) -> impl Iterator<Item = Record> {
 
 fn three(disk: OwnDisk, records: impl IntoIterator<Item = Record>) -> Node {
     let mut node = Node::with(config(3, 2), records);
-    node.raft.set_own_disk(disk);
+    node.protocol.set_own_disk(disk);
     node
 }
 
@@ -81,7 +81,7 @@ fn a_new_disk_campaigns_only_as_the_voter_that_means_it() {
             true => node.receive(1, Message::TimeoutNow { term, last }),
             false => time_out(&mut node),
         }
-        node.raft.status().role != Role::Follower
+        node.protocol.status().role != Role::Follower
     };
     for is_transfer in [false, true] {
         let by_length = |disk| [1, 2, 4, 5].map(|length| campaigns(disk, length, is_transfer));
@@ -122,7 +122,7 @@ fn a_new_disk_votes_once_its_log_has_its_admission() {
 fn every_membership_but_the_last_counts_as_committed() {
     let roster = |length| {
         let roster = three(OwnDisk::replacement(DISK), log(length))
-            .raft
+            .protocol
             .rosters()
             .remove(0);
         (roster.committed.0, roster.standing)
@@ -135,7 +135,7 @@ fn every_membership_but_the_last_counts_as_committed() {
 #[test]
 fn the_version_of_the_roster_changes_with_the_roster() {
     let mut node = three(OwnDisk::replacement(DISK), log(3));
-    let mut versions = vec![node.raft.rosters_version()];
+    let mut versions = vec![node.protocol.rosters_version()];
     for (length, commit) in [(4, 3), (4, 4), (5, 4), (5, 5)] {
         let Some(Record::Append { run }) = log(length).last() else {
             unreachable!("the log ends with an entry");
@@ -143,11 +143,11 @@ fn the_version_of_the_roster_changes_with_the_roster() {
         let (term, commit) = (1, Index(commit));
         node.receive(1, Message::Append { term, run, commit });
         assert_eq!(
-            node.raft.rosters()[0].is_settled(),
+            node.protocol.rosters()[0].is_settled(),
             length as u64 == commit.0
         );
-        assert!(!versions.contains(&node.raft.rosters_version()));
-        versions.push(node.raft.rosters_version());
+        assert!(!versions.contains(&node.protocol.rosters_version()));
+        versions.push(node.protocol.rosters_version());
     }
 }
 
@@ -165,7 +165,7 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
         let (mut node, term, commit) = (three(disk, []), 1, Index(1));
         node.receive(1, Message::Append { term, run, commit });
         node.snapshot(Index(1), TERM);
-        node.raft.snapshot().is_some()
+        node.protocol.snapshot().is_some()
     };
     assert!(!takes(OwnDisk::replacement(DISK), EntryKind::Command));
     assert!(takes(OwnDisk::replacement(DISK), EntryKind::Membership));
@@ -189,7 +189,7 @@ fn a_node_that_has_missed_a_change_stops_raising_its_term() {
             node.receive(1, Message::Commit { term, commit });
         }
         time_out(&mut node);
-        node.raft.status().term > 2
+        node.protocol.status().term > 2
     };
     assert!(!raises(9, 3, false));
     assert!(raises(9, 2, false), "its log shows no later membership");
@@ -230,7 +230,7 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
         group.settle_without(2);
     };
     let leaders = |group: &mut Group| -> Vec<u16> {
-        let leads = |node: &u16| group.node(*node).raft.status().role == Role::Leader;
+        let leads = |node: &u16| group.node(*node).protocol.status().role == Role::Leader;
         (1..=4).filter(leads).collect()
     };
 
@@ -245,7 +245,7 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
         panic!("a voter takes over from the learner");
     };
     assert_ne!(leader, 4);
-    assert_eq!(group.node(leader).raft.status().commit, Index(4));
+    assert_eq!(group.node(leader).protocol.status().commit, Index(4));
     group.stand(4);
     assert_eq!(group.node(4).take_sent(), [], "it is a learner again");
 }

@@ -1,6 +1,6 @@
 //! Reads in the same batch as a heartbeat.
 
-use crate::bare::{Node, config};
+use crate::bare::{Node, NodeExt as _, config};
 use consensus_core::{
     Input, Token,
     contract::replicated_log::{Event, Request},
@@ -12,9 +12,9 @@ use raft::Timer;
 fn a_sole_voter_answers_a_read_that_comes_with_its_heartbeat() {
     let mut node = Node::with(config(1, 1), []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
-    node.out.told.clear();
+    node.events.clear();
     let read = Request::Read { token: Token(1) };
     node.batch([Input::Request(read), Input::Timer(Timer::Heartbeat)]);
     let ready = |event: &Event| matches!(event, Event::ReadReady { .. });
-    assert!(node.out.told.iter().any(ready));
+    assert!(node.events.iter().any(ready));
 }

@@ -1,6 +1,6 @@
 //! Recovery from a log whose oldest records were released.
 
-use crate::bare::{Node, config};
+use crate::bare::{Node, NodeExt as _, config};
 use consensus_core::{
     Algorithm as _, Epoch, Index, Protocol as _,
     contract::replicated_log::{Manifest, SnapshotId},
@@ -40,8 +40,8 @@ fn a_released_part_of_an_overwritten_suffix_leaves_no_gap() {
         let (term, vote) = (3, None);
         records.extend([Record::HardState { term, vote }, append(19, 1, 3)]);
         let node = Node::with(config(1, 3), records);
-        let status = node.raft.status();
+        let status = node.protocol.status();
         assert_eq!((status.base, status.last), (Index(18), Index(19)));
-        assert_eq!(node.raft.rosters()[0].members, members);
+        assert_eq!(node.protocol.rosters()[0].members, members);
     }
 }

@@ -1,7 +1,7 @@
 //! Which snapshot a leader offers to a follower that is far behind, and which log it keeps for it. Node 1 leads, and node 3
 //! has missed everything.
 
-use crate::bare::{Group, Node, config};
+use crate::bare::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Epoch, Index, Input, NodeId, Protocol as _,
     contract::replicated_log::{Event, Manifest, Request, SnapshotId},
@@ -42,7 +42,7 @@ fn commit(group: &mut Group, count: u64) -> Manifest {
             }
         }
     }
-    let committed = group.node(1).raft.status().commit;
+    let committed = group.node(1).protocol.status().commit;
     group.node(1).snapshot(committed, Epoch::of_term(1))
 }
 
@@ -54,7 +54,7 @@ fn heartbeat(group: &mut Group) {
 
 /// The snapshots that node 3 was offered since this was last called.
 fn offers(group: &mut Group) -> Vec<Index> {
-    let told = std::mem::take(&mut group.node(1).out.told);
+    let told = std::mem::take(&mut group.node(1).events);
     let offers = told.into_iter().filter_map(|event| match event {
         Event::SendSnapshot { to, manifest } if to == BEHIND => Some(manifest.index),
         _ => None,
@@ -160,12 +160,16 @@ fn a_follower_that_has_installed_a_snapshot_gets_the_log_that_follows() {
         group.node(to.0).receive(3, message);
     }
     let reclaim = |group: &mut Group| {
-        let (last, _) = group.node(1).disk.last().expect("something is written");
+        let (last, _) = group
+            .node(1)
+            .disk
+            .last_key_value()
+            .expect("something is written");
         let input = Input::Reclaim(last.next());
         group.node(1).batch([input]);
     };
     reclaim(&mut group);
-    assert_eq!(group.node(1).raft.status().base, first.index);
+    assert_eq!(group.node(1).protocol.status().base, first.index);
     // The driver reports a failure some seconds after a snapshot has arrived.
     failed(&mut group, first.id);
     reclaim(&mut group);
@@ -173,9 +177,9 @@ fn a_follower_that_has_installed_a_snapshot_gets_the_log_that_follows() {
         heartbeat(&mut group);
     }
     assert_eq!(offers(&mut group), []);
-    assert_eq!(group.node(3).raft.status().commit, second.index);
+    assert_eq!(group.node(3).protocol.status().commit, second.index);
     reclaim(&mut group);
-    assert_eq!(group.node(1).raft.status().base, second.index);
+    assert_eq!(group.node(1).protocol.status().base, second.index);
 }
 
 /// The entries after a snapshot in transfer are retained in memory. Once that reaches its bound,
@@ -187,7 +191,7 @@ fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever() {
     for bytes in 1..=10 {
         commit(&mut group, 4);
         moved(&mut group, first.id, bytes);
-        lengths.push(group.node(1).raft.status().log_bytes);
+        lengths.push(group.node(1).protocol.status().log_bytes);
     }
     let most = lengths.iter().max().copied().unwrap_or_default();
     assert!(((8 * MIB)..(24 * MIB)).contains(&most), "{lengths:?}");

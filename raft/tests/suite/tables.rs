@@ -1,7 +1,7 @@
 //! Scenarios as tables: many inputs, several of them in one batch, what a disk holds. Numbered like the
 //! scenarios in `testdata`.
 
-use crate::bare::{Group, Node, config};
+use crate::bare::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Boot, Epoch, Index, Input, Lsn, NodeId, Token,
     contract::replicated_log::{Event, Manifest, Membership, Reason, Request, SnapshotId},
@@ -82,16 +82,13 @@ fn led(tune: impl Fn(&mut raft::Config)) -> Group {
     let mut group = Group((1..=3).map(node).collect());
     group.stand(1);
     group.settle(|_, _| {});
-    assert_eq!(group.node(1).raft_role(), (Role::Leader, 1));
+    assert_eq!(role_and_term(group.node(1)), (Role::Leader, 1));
     group
 }
 
-impl Node {
-    fn raft_role(&self) -> (Role, u64) {
-        use consensus_core::Protocol;
-        let status = self.raft.status();
-        (status.role, status.term)
-    }
+fn role_and_term(node: &Node) -> (Role, u64) {
+    let status = consensus_core::Protocol::status(&node.protocol);
+    (status.role, status.term)
 }
 
 fn manifest(index: u64) -> Box<Manifest> {
@@ -184,12 +181,12 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
         leader.batch([Input::Timer(Timer::Heartbeat)]);
         group.settle(|_, _| {});
         let leader = group.node(1);
-        leader.out.told.clear();
+        leader.events.clear();
         leader.batch([Input::Request(Request::Read { token })]);
         let answered = |event: &Event| matches!(event, Event::ReadReady { .. });
-        assert!(leader.out.told.iter().any(answered), "no lease to lose");
+        assert!(leader.events.iter().any(answered), "no lease to lose");
 
-        leader.out.told.clear();
+        leader.events.clear();
         leader.batch([
             Input::Receive {
                 from: NodeId(2),
@@ -201,15 +198,15 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
                 commands: Commands::one(b"late"),
             }),
         ]);
-        let (role, term) = leader.raft_role();
+        let (role, term) = role_and_term(leader);
         assert_ne!(role, Role::Leader, "{message:?}");
         assert!(term >= 2, "{message:?}");
-        assert!(!leader.out.told.iter().any(answered), "{message:?}");
-        let refused = leader.out.told.iter().any(|event| {
+        assert!(!leader.events.iter().any(answered), "{message:?}");
+        let refused = leader.events.iter().any(|event| {
             let token = Some(Token(3));
             matches!(event, Event::Rejected { token: t, reason: Reason::NotLeader { .. } } if *t == token)
         });
-        assert!(refused, "{message:?}: {:?}", leader.out.told);
+        assert!(refused, "{message:?}: {:?}", leader.events);
     }
 }
 
@@ -242,7 +239,7 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
                 let inputs = inputs();
                 let leader = group.node(1);
                 leader.batch([first, second, third, fourth].map(|i| inputs[i].clone()));
-                assert_eq!(leader.raft_role(), (Role::Follower, 2));
+                assert_eq!(role_and_term(leader), (Role::Follower, 2));
                 for (_, message) in leader.take_sent() {
                     let leads = matches!(
                         message,
@@ -273,7 +270,7 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
         refusals += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
     });
     let told = |node: &Node| -> Vec<(Index, Vec<u8>)> {
-        let runs = node.out.told.iter().filter_map(|event| match event {
+        let runs = node.events.iter().filter_map(|event| match event {
             Event::Committed(run) => Some(run),
             _ => None,
         });
@@ -370,17 +367,17 @@ fn compacted() -> (Disk, Vec<(Lsn, Lsn)>) {
             last += 1;
         }
         node.snapshot(Index(last), Epoch::of_term(1));
-        let written = |node: &Node| node.disk.last().map(|(lsn, _)| *lsn);
+        let written = |node: &Node| node.disk.last_key_value().map(|(lsn, _)| *lsn);
         node.batch([Input::Reclaim(written(&node).expect("something").next())]);
-        steps.push((written(&node).expect("something"), node.out.released));
+        steps.push((written(&node).expect("something"), node.released));
     }
-    (std::mem::take(&mut node.disk), steps)
+    (node.disk.into_iter().collect(), steps)
 }
 
 fn recovers(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
     use consensus_core::Protocol;
     let node = Node::start(config(1, 1), disk.to_vec()).map_err(|error| error.to_string())?;
-    let status = node.raft.status();
+    let status = node.protocol.status();
     Ok((status.base, status.last))
 }
 

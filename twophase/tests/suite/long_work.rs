@@ -1,10 +1,9 @@
 //! Long work: over a slow link, without an answer, and too much of it.
 
-use crate::presumptions::cluster;
+use crate::presumptions::{Cluster, cluster};
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm as _, Boot, ClientId, Input, Lsn, Members, NodeId, Outlet, Protocol as _, Sequence,
-    Stepper, Time, Token, Wire as _,
+    ClientId, Input, NodeId, Sequence, Time, Token,
     contract::atomic_commit::{AbortReason, Event, Kept, Outcome, Request, Vote},
     kv::encode,
     service::{
@@ -13,7 +12,7 @@ use consensus_core::{
     },
     sim::manual_cluster::first,
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use twophase::{Message, Options, Timer, TwoPhase};
 
 /// Of a byte on each link: 8 Mbit/s.
@@ -26,141 +25,56 @@ fn work(nodes: &[u16]) -> Vec<(NodeId, Bytes)> {
     parts.collect()
 }
 
-#[derive(Default)]
-struct Out {
-    messages: Vec<(NodeId, Message)>,
-    events: Vec<Event>,
+/// Three nodes on slow links. Their resources store the outcomes themselves.
+fn slow_cluster() -> Cluster {
+    let mut c = Cluster::default();
+    c.application = |_, _, event| match *event {
+        Event::Prepare { transaction, .. } => {
+            let vote = Vote::Yes { redo: Bytes::new() };
+            Some(Request::Vote { transaction, vote })
+        }
+        Event::Commit { transaction, .. } | Event::Abort { transaction } => {
+            let kept = Kept::Resource;
+            Some(Request::Done { transaction, kept })
+        }
+        _ => None,
+    };
+    for link in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        c.limit_bandwidth(link, BYTE, |message| encode(message).len());
+    }
+    c.bootstrap(3, &Options::default());
+    c
 }
 
-impl Outlet<Message, Event> for Out {
-    fn message(&mut self, to: NodeId, message: Message) {
-        self.messages.push((to, message));
-    }
-    fn event(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn release(&mut self, _: Lsn) {}
-}
-
-struct Node {
-    protocol: TwoPhase,
-    stepper: Stepper<TwoPhase>,
-    timers: BTreeMap<Timer, Time>,
-}
-
-/// Three nodes whose writes are durable immediately. Each link sends one message at a time.
-struct Network {
-    now: Time,
-    nodes: BTreeMap<NodeId, Node>,
-    /// By arrival: from, to, and the message.
-    flights: BTreeMap<(Time, usize), (NodeId, NodeId, Message)>,
-    sent: usize,
-    /// When each link has sent what it has.
-    free: BTreeMap<(NodeId, NodeId), Time>,
-    /// Messages with work.
-    copies: usize,
-    ended: Vec<Outcome>,
-}
-
-impl Network {
-    fn start() -> Self {
-        let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
-        let node = |id| {
-            let config = TwoPhase::config(&Options::default(), &members, id);
-            let config = config.expect("valid options");
-            let node = Node {
-                protocol: TwoPhase::recover(config, Boot(1), []).expect("an empty disk"),
-                stepper: Stepper::new(Lsn::ZERO),
-                timers: BTreeMap::new(),
-            };
-            (id, node)
-        };
-        let mut network = Self {
-            now: Time::ZERO,
-            nodes: members.iter().map(node).collect(),
-            flights: BTreeMap::new(),
-            sent: 0,
-            free: BTreeMap::new(),
-            copies: 0,
-            ended: Vec::new(),
-        };
-        for node in 1..=3 {
-            network.input(NodeId(node), Input::Start);
-        }
-        network
-    }
-
-    fn input(&mut self, at: NodeId, input: Input<TwoPhase>) {
-        let mut out = Out::default();
-        let node = self.nodes.get_mut(&at).expect("one of the three");
-        let (protocol, stepper) = (&mut node.protocol, &mut node.stepper);
-        stepper.settle(protocol, self.now, [input], &mut out, |_, _| {});
-        for (timer, after) in stepper.take_timers() {
-            match after {
-                Some(after) => node.timers.insert(timer, self.now + *after.start()),
-                None => node.timers.remove(&timer),
-            };
-        }
-        for (to, message) in out.messages {
-            self.send(at, to, message);
-        }
-        for event in out.events {
-            let request = match event {
-                Event::Prepare { transaction, .. } => {
-                    let vote = Vote::Yes { redo: Bytes::new() };
-                    Request::Vote { transaction, vote }
-                }
-                Event::Commit { transaction, .. } | Event::Abort { transaction } => {
-                    let kept = Kept::Resource;
-                    Request::Done { transaction, kept }
-                }
-                Event::Ended { outcome, .. } => {
-                    self.ended.push(outcome);
-                    continue;
-                }
-                _ => continue,
-            };
-            self.input(at, Input::Request(request));
-        }
-    }
-
-    fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
-        let has_work = matches!(
-            message,
-            Message::Prepare { .. } | Message::CommitOnePhase { .. }
+fn run_until(c: &mut Cluster, holds: impl Fn(&Cluster) -> bool) {
+    while !holds(c) {
+        assert!(
+            c.advance(Time::ZERO + Duration::from_secs(600)),
+            "no progress"
         );
-        self.copies += usize::from(has_work);
-        self.sent += 1;
-        let mut bytes = Vec::new();
-        message.encode(&mut bytes);
-        let free = self.free.entry((from, to)).or_default();
-        *free = self.now.max(*free) + BYTE * bytes.len() as u32;
-        let flight = (from, to, message);
-        self.flights.insert((*free, self.sent), flight);
     }
+}
 
-    /// Lets the next message arrive, or the next timer expire.
-    fn step(&mut self) {
-        let mut timers = Vec::new();
-        for (node, it) in &self.nodes {
-            timers.extend(it.timers.iter().map(|(timer, at)| (*at, *node, *timer)));
-        }
-        let expires = timers.into_iter().min();
-        let arrives = self.flights.first_key_value().map(|((at, _), _)| *at);
-        if let Some((at, node, timer)) = expires
-            && arrives.is_none_or(|arrives| at < arrives)
-        {
-            self.now = at;
-            let expired = self.nodes.get_mut(&node).expect("one of the three");
-            expired.timers.remove(&timer);
-            self.input(node, Input::Timer(timer));
-        } else {
-            let flight = self.flights.pop_first();
-            let ((at, _), (from, to, message)) = flight.expect("something goes on");
-            self.now = at;
-            self.input(to, Input::Receive { from, message });
-        }
-    }
+/// The number of messages with work that were sent.
+fn copies(c: &Cluster) -> usize {
+    let messages = c.sent.iter().map(|(.., message)| message);
+    messages
+        .filter(|message| {
+            matches!(
+                message,
+                Message::Prepare { .. } | Message::CommitOnePhase { .. }
+            )
+        })
+        .count()
+}
+
+/// The outcomes that were reported to clients.
+fn outcomes(c: &Cluster) -> Vec<Outcome> {
+    let outcomes = c.events.iter().filter_map(|(_, event)| match event {
+        Event::Ended { outcome, .. } => Some(*outcome),
+        _ => None,
+    });
+    outcomes.collect()
 }
 
 /// The work of each transaction takes a second on the wire. Copies of it would hold up the next one, until none is committed
@@ -168,18 +82,16 @@ impl Network {
 #[test]
 fn long_transactions_in_a_row_commit_over_a_slow_link() {
     for participants in [&[2][..], &[2, 3]] {
-        let mut network = Network::start();
+        let mut c = slow_cluster();
         for round in 1..=10 {
             let (token, work) = (Token(round), work(participants));
             let begin = Request::Begin { token, work };
-            let ended = network.ended.len();
-            network.input(NodeId(1), Input::Request(begin));
-            while network.ended.len() == ended {
-                network.step();
-            }
+            let ended = outcomes(&c).len();
+            c.ask(1, begin);
+            run_until(&mut c, |c| outcomes(c).len() > ended);
         }
-        assert_eq!(network.ended, [Outcome::Commit; 10]);
-        assert_eq!(network.copies, 10 * participants.len());
+        assert_eq!(outcomes(&c), [Outcome::Commit; 10]);
+        assert_eq!(copies(&c), 10 * participants.len());
     }
 }
 
@@ -203,24 +115,18 @@ fn long_work_is_sent_again_once() {
 fn long_work_is_sent_again_when_a_lost_connection_is_back() {
     let lost = NodeId(2);
     for participants in [&[2][..], &[2, 3]] {
-        let mut network = Network::start();
+        let mut c = slow_cluster();
         let (token, work) = (Token(1), work(participants));
         let begin = Request::Begin { token, work };
-        network.input(NodeId(1), Input::Request(begin));
-        while network.copies < participants.len() {
-            network.step();
-        }
-        let flights = &mut network.flights;
-        flights.retain(|_, (from, to, _)| *from != lost && *to != lost);
-        network.free.clear();
-        network.input(NodeId(1), Input::Unreachable(lost));
-        while network.ended.is_empty() {
-            network.step();
-        }
-        assert_eq!(network.ended, [Outcome::Commit]);
-        assert_eq!(network.copies, participants.len() + 1);
+        c.ask(1, begin);
+        run_until(&mut c, |c| copies(c) >= participants.len());
+        c.disconnect(lost.0);
+        c.input(1, Input::Unreachable(lost));
+        run_until(&mut c, |c| !outcomes(c).is_empty());
+        assert_eq!(outcomes(&c), [Outcome::Commit]);
+        assert_eq!(copies(&c), participants.len() + 1);
         // The work takes 1,050 ms on the wire.
-        assert!(network.now < Time::ZERO + Duration::from_millis(1_300));
+        assert!(c.now < Time::ZERO + Duration::from_millis(1_300));
     }
 }
 

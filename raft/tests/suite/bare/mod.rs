@@ -1,40 +1,16 @@
-//! Nodes without a runtime. Disks are synchronous; the test fires timers and delivers messages.
+//! The core's hand-stepped nodes with helpers for Raft. Tests step the nodes directly, and many
+//! start them from invented disks, so the invariants are not checked.
 
 use consensus_core::{
-    Boot, Index, Input, Lsn, NodeId, Outlet, Protocol, RecoverError, Stepper, Time,
-    contract::replicated_log::{Event, Manifest, Member, Membership, Request, SnapshotId},
+    Epoch, Index, Input, Lsn, NodeId, RecoverError,
+    contract::replicated_log::{Manifest, Member, Membership, Request, SnapshotId},
     log::Commands,
+    sim::manual_cluster,
 };
 use raft::{Config, Message, Raft, Record, Timer};
+use std::mem;
 
-/// A node's output.
-#[derive(Default)]
-pub(crate) struct Out {
-    pub(crate) sent: Vec<(NodeId, Message)>,
-    pub(crate) told: Vec<Event>,
-    pub(crate) released: Lsn,
-}
-
-impl Outlet<Message, Event> for Out {
-    fn message(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn event(&mut self, event: Event) {
-        self.told.push(event);
-    }
-    fn release(&mut self, before: Lsn) {
-        self.released = self.released.max(before);
-    }
-}
-
-pub(crate) struct Node {
-    pub(crate) raft: Raft,
-    stepper: Stepper<Raft>,
-    pub(crate) out: Out,
-    /// The records written.
-    pub(crate) disk: Vec<(Lsn, Record)>,
-    inbox: Vec<Input<Raft>>,
-}
+pub(crate) type Node = manual_cluster::Node<Raft>;
 
 /// The configuration of `node` in a group of the voters 1 to `voters`.
 pub(crate) fn config(node: u16, voters: u16) -> Config {
@@ -50,54 +26,48 @@ pub(crate) fn config(node: u16, voters: u16) -> Config {
     Config::new(NodeId(node), members)
 }
 
-impl Node {
-    /// Starts from what a disk holds.
-    pub(crate) fn start(config: Config, disk: Vec<(Lsn, Record)>) -> Result<Self, RecoverError> {
-        let last = disk.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn);
-        let mut node = Self {
-            raft: Raft::recover(config, Boot(1), disk.iter().cloned())?,
-            stepper: Stepper::new(last),
-            out: Out::default(),
-            disk,
-            inbox: Vec::new(),
-        };
+pub(crate) trait NodeExt: Sized {
+    fn start(
+        config: Config,
+        disk: impl IntoIterator<Item = (Lsn, Record)>,
+    ) -> Result<Self, RecoverError>;
+    /// Starts with these records on its disk, numbered from one.
+    fn with(config: Config, records: impl IntoIterator<Item = Record>) -> Self;
+    fn receive(&mut self, from: u16, message: Message);
+    fn propose(&mut self, commands: Commands);
+    /// Reports a completed snapshot up to `index`.
+    fn snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest;
+    /// Takes the messages sent since the last call.
+    fn take_sent(&mut self) -> Vec<(NodeId, Message)>;
+}
+
+impl NodeExt for Node {
+    fn start(
+        config: Config,
+        disk: impl IntoIterator<Item = (Lsn, Record)>,
+    ) -> Result<Self, RecoverError> {
+        let mut node = Self::recover(config, disk)?;
         node.batch([Input::Start]);
         Ok(node)
     }
 
-    /// With these records on its disk, numbered from one.
-    pub(crate) fn with(config: Config, records: impl IntoIterator<Item = Record>) -> Self {
-        let numbered = records.into_iter().zip(1..).map(|(r, lsn)| (Lsn(lsn), r));
-        Self::start(config, numbered.collect()).expect("a legal disk")
+    fn with(config: Config, records: impl IntoIterator<Item = Record>) -> Self {
+        Self::start(config, (1..).map(Lsn).zip(records)).expect("a legal disk")
     }
 
-    /// Runs one batch, and reports its records as durable.
-    pub(crate) fn batch(&mut self, inputs: impl IntoIterator<Item = Input<Raft>>) {
-        self.inbox.extend(inputs);
-        if self.inbox.is_empty() {
-            return;
-        }
-        let (inputs, disk) = (self.inbox.drain(..), &mut self.disk);
-        let write = |lsn, record| disk.push((lsn, record));
-        self.stepper
-            .settle(&mut self.raft, Time::ZERO, inputs, &mut self.out, write);
-        self.stepper.take_timers().for_each(drop);
-    }
-
-    pub(crate) fn receive(&mut self, from: u16, message: Message) {
+    fn receive(&mut self, from: u16, message: Message) {
         let from = NodeId(from);
         self.batch([Input::Receive { from, message }]);
     }
 
-    pub(crate) fn propose(&mut self, commands: Commands) {
+    fn propose(&mut self, commands: Commands) {
         self.batch([Input::Request(Request::Propose {
             token: None,
             commands,
         })]);
     }
 
-    /// Reports a completed snapshot up to `index`.
-    pub(crate) fn snapshot(&mut self, index: Index, epoch: consensus_core::Epoch) -> Manifest {
+    fn snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest {
         let manifest = Manifest {
             id: SnapshotId(u128::from(index.0)),
             index,
@@ -112,13 +82,12 @@ impl Node {
         manifest
     }
 
-    /// Takes the messages sent since the last call.
-    pub(crate) fn take_sent(&mut self) -> Vec<(NodeId, Message)> {
-        std::mem::take(&mut self.out.sent)
+    fn take_sent(&mut self) -> Vec<(NodeId, Message)> {
+        mem::take(&mut self.outbox)
     }
 }
 
-/// Nodes 1 to n.
+/// Nodes 1 to n. Each handles all messages of a round as one batch, as a busy node does.
 pub(crate) struct Group(pub(crate) Vec<Node>);
 
 impl Group {
@@ -147,20 +116,18 @@ impl Group {
     }
 
     fn deliver(&mut self, down: Option<NodeId>, mut seen: impl FnMut(NodeId, &Message)) {
-        while self.0.iter().any(|node| !node.out.sent.is_empty()) {
-            for place in 0..self.0.len() {
-                let mut sent = std::mem::take(&mut self.0[place].out.sent);
-                let from = NodeId(place as u16 + 1);
-                for (to, message) in sent.drain(..).filter(|(to, _)| Some(*to) != down) {
+        while self.0.iter().any(|node| !node.outbox.is_empty()) {
+            let mut inboxes = vec![Vec::new(); self.0.len()];
+            for (from, node) in (1..).map(NodeId).zip(&mut self.0) {
+                for (to, message) in node.outbox.drain(..).filter(|(to, _)| Some(*to) != down) {
                     seen(from, &message);
-                    let node = &mut self.0[usize::from(to.0) - 1];
-                    node.inbox.push(Input::Receive { from, message });
+                    inboxes[usize::from(to.0) - 1].push(Input::Receive { from, message });
                 }
-                // The buffer is empty by now, and is used again.
-                self.0[place].out.sent = sent;
             }
-            for node in &mut self.0 {
-                node.batch([]);
+            for (node, inbox) in self.0.iter_mut().zip(inboxes) {
+                if !inbox.is_empty() {
+                    node.batch(inbox);
+                }
             }
         }
     }

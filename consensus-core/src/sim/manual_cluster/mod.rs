@@ -1,0 +1,279 @@
+//! A cluster of any [`Algorithm`] that a test drives step by step. Messages wait until the test
+//! delivers or drops them, timers fire only when the test says so, and by default disks sync
+//! immediately. Alternatively, [`Cluster::run`] lets virtual time pass.
+//!
+//! [`Cluster::new`] starts an atomic commit cluster with simple resources, and checks the
+//! protocol's safety properties after every step. For other protocols, [start](Cluster::start)
+//! nodes in a [default](Cluster::default) cluster.
+
+mod commit;
+mod node;
+mod time;
+
+pub use commit::{CommitProtocol, first};
+pub use node::Node;
+// Not marked deprecated, because a deprecated re-export of a trait produces no warning.
+#[doc(hidden)]
+pub use CommitProtocol as ByHand;
+
+use crate::{Algorithm, Input, Invariants, Members, NodeId, Time, Violation};
+use alloc::{collections::BTreeMap, vec::Vec};
+use core::{mem, ops::Index};
+
+/// A message with its sender and its receiver.
+type Envelope<M> = (u16, u16, M);
+
+/// Nodes and the messages between them. `cluster[2]` is node 2.
+pub struct Cluster<A: Algorithm> {
+    nodes: BTreeMap<u16, Node<A>>,
+    /// Messages in flight as (sender, receiver, message), in send order.
+    pub network: Vec<(u16, u16, A::Message)>,
+    /// Whether [`sent`](Self::sent), [`events`](Self::events) and [`Node::sent_early`] are
+    /// recorded. They keep the payloads alive.
+    pub keeps_history: bool,
+    /// Every message that was sent, whether or not it arrived.
+    pub sent: Vec<(u16, u16, A::Message)>,
+    /// The events of all nodes and incarnations, in order.
+    pub events: Vec<(u16, A::Event)>,
+    /// The time that nodes see. [`run`](Self::run) advances it.
+    pub now: Time,
+    /// If false, records become durable only through [`sync`](Self::sync).
+    pub syncs_immediately: bool,
+    /// If false, disks keep the records that the protocol has released.
+    pub deletes_released: bool,
+    /// Called with each event and its node. The node immediately handles the returned request.
+    pub application: fn(&Self, u16, &A::Event) -> Option<A::Request>,
+    /// The safety properties that are checked after every step, if any.
+    pub invariants: Option<A::Invariants>,
+    /// Properties whose violations are ignored, so that a test can observe the consequences.
+    pub overlooked: Vec<&'static str>,
+    /// If set, violations are collected here instead of causing a panic.
+    pub violations: Option<Vec<Violation>>,
+    /// Atomic commit: nodes whose resources vote no.
+    pub refusing: Vec<u16>,
+    /// Atomic commit: nodes whose resources never report having applied an outcome.
+    pub slow: Vec<u16>,
+    /// Atomic commit: nodes whose resources do not vote.
+    pub silent: Vec<u16>,
+    links: time::Links<A::Message>,
+    timeouts: time::Timeouts,
+}
+
+/// A cluster without nodes, application or invariants.
+impl<A: Algorithm> Default for Cluster<A> {
+    fn default() -> Self {
+        Self {
+            nodes: BTreeMap::new(),
+            network: Vec::new(),
+            keeps_history: true,
+            sent: Vec::new(),
+            events: Vec::new(),
+            now: Time::ZERO,
+            syncs_immediately: true,
+            deletes_released: true,
+            application: |_, _, _| None,
+            invariants: None,
+            overlooked: Vec::new(),
+            violations: None,
+            refusing: Vec::new(),
+            slow: Vec::new(),
+            silent: Vec::new(),
+            links: time::Links::default(),
+            timeouts: time::Timeouts::Shortest,
+        }
+    }
+}
+
+impl<A: Algorithm> Index<u16> for Cluster<A> {
+    type Output = Node<A>;
+
+    fn index(&self, node: u16) -> &Node<A> {
+        let running = self.nodes.get(&node);
+        running.unwrap_or_else(|| panic!("node {node} is not running"))
+    }
+}
+
+impl<A: Algorithm> Cluster<A> {
+    /// Starts nodes 1 to `count` on empty disks, and checks the [`invariants`](Self::invariants)
+    /// from now on. Their initial messages stay in flight.
+    ///
+    /// # Panics
+    /// If the options are invalid.
+    pub fn bootstrap(&mut self, count: u16, options: &A::Options) {
+        let members = Members::new((1..=count).map(NodeId)).expect("distinct nodes");
+        let config = |id| A::config(options, &members, NodeId(id)).expect("valid options");
+        self.invariants = Some(A::Invariants::new(&config(1)));
+        for id in 1..=count {
+            self.start(id, Node::recover(config(id), []).expect("an empty disk"));
+        }
+    }
+
+    /// Adds a [recovered](Node::recover) node as `at`, in place of any other, and starts it.
+    pub fn start(&mut self, at: u16, node: Node<A>) {
+        self.nodes.insert(at, node);
+        self.input(at, Input::Start);
+    }
+
+    /// Removes a node if it is running. Messages that arrive while it is down are lost.
+    pub fn stop(&mut self, at: u16) -> Option<Node<A>> {
+        self.nodes.remove(&at)
+    }
+
+    /// Crashes and restarts a node, which loses its unsynced records. Messages in flight are
+    /// unaffected.
+    ///
+    /// # Panics
+    /// If the node is not running, or recovery fails.
+    pub fn crash(&mut self, at: u16) {
+        let node = self.stop(at).expect("only a running node can crash");
+        let node = node.crashed();
+        self.start(at, node.expect("a prefix of a log is a legal state"));
+    }
+
+    /// A node.
+    ///
+    /// # Panics
+    /// If it is not running.
+    pub fn node(&mut self, node: u16) -> &mut Node<A> {
+        let running = self.nodes.get_mut(&node);
+        running.unwrap_or_else(|| panic!("node {node} is not running"))
+    }
+
+    /// The running nodes, by ascending ID.
+    pub fn nodes(&self) -> impl Iterator<Item = (u16, &Node<A>)> {
+        self.nodes.iter().map(|(id, node)| (*id, node))
+    }
+
+    /// Feeds one input to node `at`, and syncs the resulting records if
+    /// [`syncs_immediately`](Self::syncs_immediately) is set.
+    ///
+    /// # Panics
+    /// If the node is not running, or a safety property is violated.
+    pub fn input(&mut self, at: u16, input: Input<A>) {
+        let first_event = self[at].events.len();
+        self.step(at, input);
+        while self.syncs_immediately && !self[at].unsynced.is_empty() {
+            let durable = self.write(at);
+            self.step(at, durable);
+        }
+        let (now, timeouts) = (self.now, &mut self.timeouts);
+        let node = self.nodes.get_mut(&at).expect("it has just stepped");
+        node.update_timers(now, |timeout| timeouts.choose(timeout));
+        let events = node.events[first_event..].to_vec();
+        for event in events {
+            if let Some(request) = (self.application)(self, at, &event) {
+                self.ask(at, request);
+            }
+        }
+    }
+
+    /// Makes the records that node `at` has written so far durable.
+    pub fn sync(&mut self, at: u16) {
+        let durable = self.write(at);
+        self.input(at, durable);
+    }
+
+    /// Moves a node's unsynced records to its disk, and returns the input that reports this.
+    fn write(&mut self, at: u16) -> Input<A> {
+        for record in self[at].unsynced.clone() {
+            self.check(|invariants, _| invariants.durable(NodeId(at), &record));
+        }
+        Input::Durable(self.node(at).write())
+    }
+
+    fn step(&mut self, at: u16, input: Input<A>) {
+        let (id, now, deletes_released) = (NodeId(at), self.now, self.deletes_released);
+        let keeps_history = self.keeps_history;
+        let node = self.node(at);
+        let first_event = node.events.len();
+        node.step(now, [input].into());
+        if deletes_released {
+            node.delete_released();
+        }
+        if !keeps_history {
+            node.sent_early.clear();
+        }
+        let events = node.events[first_event..].to_vec();
+        for (to, message) in mem::take(&mut node.outbox) {
+            self.check(|invariants, _| invariants.sent(id, &message));
+            if keeps_history {
+                self.sent.push((at, to.0, message.clone()));
+            }
+            self.network.push((at, to.0, message));
+        }
+        for event in events {
+            self.check(|invariants, _| invariants.told(id, &event));
+            if keeps_history {
+                self.events.push((at, event));
+            }
+        }
+        self.check(|invariants, nodes| invariants.stepped(id, &nodes[&at].protocol));
+    }
+
+    fn check(
+        &mut self,
+        check: impl FnOnce(&mut A::Invariants, &BTreeMap<u16, Node<A>>) -> Result<(), Violation>,
+    ) {
+        if let Some(invariants) = &mut self.invariants
+            && let Err(violation) = check(invariants, &self.nodes)
+            && !self.overlooked.contains(&violation.property)
+        {
+            match &mut self.violations {
+                Some(violations) => violations.push(violation),
+                None => panic!("{violation}"),
+            }
+        }
+    }
+
+    /// Makes a request to the protocol at `at`.
+    pub fn ask(&mut self, at: u16, request: A::Request) {
+        self.input(at, Input::Request(request));
+    }
+
+    /// Fires a timer, whether or not it is pending.
+    pub fn expire(&mut self, at: u16, timer: A::Timer) {
+        let node = self.node(at);
+        node.timers.remove(&timer);
+        node.deadlines.cancel(timer);
+        self.input(at, Input::Timer(timer));
+    }
+
+    /// The former name of [`expire`](Self::expire).
+    #[deprecated(note = "it is called `expire` now")]
+    pub fn alarm(&mut self, at: u16, timer: A::Timer) {
+        self.expire(at, timer);
+    }
+
+    /// Hands a message to `to`, unless that node is down. It need not have been sent.
+    pub fn receive(&mut self, from: u16, to: u16, message: A::Message) {
+        if self.nodes.contains_key(&to) {
+            let from = NodeId(from);
+            self.input(to, Input::Receive { from, message });
+        }
+    }
+
+    /// Delivers the oldest message to `to`, if there is one.
+    pub fn deliver_to(&mut self, to: u16) -> bool {
+        let found = self.network.iter().position(|(_, at, _)| *at == to);
+        if let Some(position) = found {
+            let (from, to, message) = self.network.remove(position);
+            self.receive(from, to, message);
+        }
+        found.is_some()
+    }
+
+    /// Delivers all messages, oldest first, dropping those to or from `down`.
+    pub fn settle_without(&mut self, down: &[u16]) {
+        while !self.network.is_empty() {
+            let (from, to, message) = self.network.remove(0);
+            if !down.contains(&from) && !down.contains(&to) {
+                self.receive(from, to, message);
+            }
+        }
+    }
+
+    /// Delivers all messages, oldest first.
+    pub fn settle(&mut self) {
+        self.settle_without(&[]);
+    }
+}
