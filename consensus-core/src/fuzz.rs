@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn inputs_that_failed_are_kept_with_the_others() {
-        let directory = env::temp_dir().join(format!("fuzz-inputs-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("the temporary directory is writable");
+        let directory = temp.path().join("inputs");
         let text = directory.with_extension("txt");
         let write = |name: &str, input: &[u8]| {
             let file = directory.join(name);
@@ -108,8 +109,6 @@ mod tests {
         write("crashes/failed", &[0xab, 3]);
         let after = pack(&text, &directory, before.clone()).expect("both are read");
         let kept = fs::read_to_string(&text).expect("it is written");
-        fs::remove_dir_all(&directory).expect("it is there");
-        fs::remove_file(&text).expect("it is there");
         assert_eq!(before, [vec![1], vec![2]]);
         assert_eq!(after, [vec![1], vec![2], vec![0xab, 3]]);
         assert_eq!(kept, "01\n02\nab03\n");

@@ -30,7 +30,7 @@ use net_quic::{
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, UdpSocket},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, Command},
     sync::Arc,
     time::{Duration, Instant},
@@ -88,15 +88,6 @@ async fn main() {
     }
 }
 
-/// The CA's files, which the second process reads.
-struct TestDirectory(PathBuf);
-
-impl Drop for TestDirectory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 /// The second process, which is killed on drop.
 struct Attacker(Child);
 
@@ -109,11 +100,10 @@ impl Drop for Attacker {
 
 /// Returns the number of failed requests of honest clients.
 async fn node(attack: &str) -> usize {
-    let directory =
-        TestDirectory(std::env::temp_dir().join(format!("hostile-{}", std::process::id())));
-    std::fs::create_dir_all(&directory.0).unwrap();
+    // For the CA's files, which the second process reads.
+    let directory = tempfile::tempdir().unwrap();
     let ca = ClusterCa::generate(CLUSTER).unwrap();
-    ca.save(&directory.0).unwrap();
+    ca.save(directory.path()).unwrap();
     let mut limits = Limits::default();
     if attack == "idle" {
         (limits.clients, limits.clients_of_one) = (2 * CONNECTIONS, 2 * CONNECTIONS);
@@ -146,7 +136,7 @@ async fn node(attack: &str) -> usize {
     let mut attacker = Attacker(
         Command::new(std::env::current_exe().unwrap())
             .args([attack, &address.to_string()])
-            .arg(&directory.0)
+            .arg(directory.path())
             .spawn()
             .unwrap(),
     );

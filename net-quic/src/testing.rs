@@ -1,27 +1,26 @@
 //! Runs a whole cluster inside a test process. Requires the feature `processes`.
 
+mod dir;
+
+pub use dir::TestDir;
+
 use crate::{
     ClusterDir,
-    node::{Durability, LogProtocol, ReplicaNode},
-    processes::free_addresses,
+    node::{LogProtocol, ReplicaNode},
 };
-use consensus_core::{Index, NodeId, StateMachine, runtime::NodeError, storage::wal};
+use consensus_core::{Index, NodeId, StateMachine, runtime::NodeError};
 use futures_util::FutureExt as _;
 use std::{
     collections::BTreeMap,
     fmt, thread,
     time::{Duration, Instant},
 };
-use tempfile::TempDir;
 use tokio::{
     runtime::{Builder, Runtime},
     task::unconstrained,
     time::sleep,
 };
 
-/// Each node preallocates two segments. At the default size, many concurrent tests would fill the
-/// disk.
-const SEGMENT_BYTES: u64 = 1 << 20;
 /// Small, so that short tests take snapshots and restart from them.
 const SNAPSHOT_BYTES: usize = 16 << 10;
 /// Worker threads per node, the same on every machine. With one, an application that blocks a tokio
@@ -85,7 +84,7 @@ type NewState<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 pub struct TestCluster<A: LogProtocol, S> {
     dir: ClusterDir,
     /// Removed after `drop` has closed the disks.
-    _temp: TempDir,
+    temp: TestDir,
     state: Box<NewState<S>>,
     nodes: BTreeMap<NodeId, ReplicaNode<A>>,
     /// `None` only during `drop`.
@@ -114,18 +113,14 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         nodes: u16,
         state: impl Fn(&ClusterDir, NodeId) -> S + Send + Sync + 'static,
     ) -> Self {
-        let temp =
-            TempDir::with_prefix("test-cluster-").expect("the temporary directory is writable");
-        let path = temp.path().join("cluster");
-        let dir = ClusterDir::open_or_create(&path, &free_addresses(nodes.into()))
-            .expect("the temporary directory is writable");
+        let temp = TestDir::new(nodes);
         let runtime = Builder::new_multi_thread()
             .worker_threads(THREADS * usize::from(nodes))
             .enable_all()
             .build();
         let mut cluster = Self {
-            dir: dir.with_snapshot_every(SNAPSHOT_BYTES),
-            _temp: temp,
+            dir: ClusterDir::clone(&temp).with_snapshot_every(SNAPSHOT_BYTES),
+            temp,
             state: Box::new(state),
             nodes: BTreeMap::new(),
             runtime: Some(runtime.expect("the system has threads left")),
@@ -147,17 +142,10 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             "node {node} was started before: call `stop` first, or `ended` if it ends by itself"
         );
         let (dir, state) = (self.dir.clone(), (self.state)(&self.dir, node));
-        let started = self.runtime().spawn(async move {
-            let mut settings = dir.settings::<A>(node)?;
-            settings.durability = Durability::Fsync {
-                dir: dir.data(node),
-                options: wal::Options {
-                    segment_bytes: SEGMENT_BYTES,
-                    ..wal::Options::default()
-                },
-            };
-            dir.start_with(settings, dir.log_limits(), state).await
-        });
+        let settings = self.temp.small_settings::<A>(node);
+        let started = self
+            .runtime()
+            .spawn(async move { dir.start_with(settings, dir.log_limits(), state).await });
         let started = started.await.expect("a start does not panic");
         let started = started.unwrap_or_else(|why| panic!("node {node}: {}", crate::explain(&why)));
         self.nodes.insert(node, started);

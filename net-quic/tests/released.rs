@@ -7,12 +7,13 @@
 
 use consensus_core::NodeId;
 use net_quic::{Role, Site, site::SiteError};
+use tempfile::TempDir;
 
 /// `Site` and `SiteError` are the former names of [`net_quic::ClusterDir`] and its error.
 #[test]
 fn a_site_is_made_and_its_refusal_has_its_kinds() {
-    let dir = std::env::temp_dir().join(format!("net-quic-released-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&dir);
+    let temp = TempDir::new().unwrap();
+    let dir = temp.path().join("cluster");
     let site = Site::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
     assert!(site.data(NodeId(1)).is_dir());
     assert_eq!(
@@ -28,7 +29,6 @@ fn a_site_is_made_and_its_refusal_has_its_kinds() {
         }
         other => panic!("{other:?}"),
     }
-    std::fs::remove_file(&dir).unwrap();
 }
 
 mod site_errors_by_name {

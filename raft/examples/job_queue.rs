@@ -225,8 +225,8 @@ mod tests {
     /// As on a full disk, the leader serves queries, but commands fail.
     #[tokio::test(start_paused = true)]
     async fn a_job_runs_once_although_recording_its_success_fails() {
-        let runs = env::temp_dir().join(format!("job-queue-once-{}", std::process::id()));
-        fs::write(&runs, "").unwrap();
+        let temp = tempfile::NamedTempFile::new().unwrap();
+        let runs = temp.path();
         let mut queue = Queue::default();
         queue.apply(Command::Add(format!("echo $JOB >> {}", runs.display())));
         let job = queue.read(1).pop_first().unwrap();
@@ -242,8 +242,7 @@ mod tests {
         };
         run_job(job, Epoch::of_term(1), finish).await.unwrap();
         assert_eq!(queue.borrow().read(1), Jobs::new());
-        assert_eq!(fs::read_to_string(&runs).unwrap(), "1\n");
+        assert_eq!(fs::read_to_string(runs).unwrap(), "1\n");
         assert_eq!(failures.borrow().len(), 0);
-        fs::remove_file(&runs).unwrap();
     }
 }

@@ -26,6 +26,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 
 /// Runs one cluster at a time, because nine processes would overload the machine and disturb
 /// elections.
@@ -156,9 +157,8 @@ fn wait_until_empty(queue: &Processes) {
 fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_number() {
     let _alone = alone();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
-    let log = std::env::temp_dir().join(format!("job-queue-{}", std::process::id()));
-    // A failed run may have left the file, and process IDs are reused.
-    let _ = fs::remove_file(&log);
+    let temp = TempDir::new().unwrap();
+    let log = temp.path().join("log");
     let done = log.display();
     let kill = format!("echo $JOB $EPOCH >> {done}; [ $(wc -l < {done}) -gt 1 ] || kill -9 $PPID");
     queue.ask(&["add", &kill]).unwrap();
@@ -167,7 +167,6 @@ fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_numb
         .unwrap();
     wait_until_empty(&queue);
     let done = fs::read_to_string(&log).unwrap();
-    fs::remove_file(&log).unwrap();
     let runs = done.lines().map(|line| line.split_once(' ').unwrap());
     let runs = runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
     let runs: Vec<_> = runs.collect();
@@ -181,11 +180,8 @@ fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_numb
 
 /// A single-node queue whose output is closed, as after its terminal was closed, and whose input
 /// never ends. Also returns a file for its jobs to write.
-fn lone_queue(test: &str) -> (Processes, PathBuf) {
-    let dir = std::env::temp_dir().join(format!("job-queue-{test}-{}", std::process::id()));
-    let log = dir.with_extension("log");
-    // A failed run may have left the file, and process IDs are reused.
-    let _ = fs::remove_file(&log);
+fn lone_queue(temp: &TempDir) -> (Processes, PathBuf) {
+    let (dir, log) = (temp.path().join("cluster"), temp.path().join("log"));
     let queue = Processes::new(example("raft", "job_queue"), dir, 1);
     let (reader, writer) = pipe().unwrap();
     drop(reader);
@@ -199,7 +195,8 @@ fn lone_queue(test: &str) -> (Processes, PathBuf) {
 #[test]
 fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing() {
     let _alone = alone();
-    let (queue, log) = lone_queue("again");
+    let temp = TempDir::new().unwrap();
+    let (queue, log) = lone_queue(&temp);
     let done = log.display();
     for end in ["exit 1", "kill -9 $$"] {
         let job = format!("echo $JOB >> {done}; [ $(grep -c $JOB {done}) -gt 1 ] || {end}");
@@ -208,13 +205,13 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
     wait_until_empty(&queue);
     assert_eq!(fs::read_to_string(&log).unwrap(), "1\n1\n2\n2\n");
     assert!(!queue.has_ended(NODES[0]));
-    fs::remove_file(&log).unwrap();
 }
 
 #[test]
 fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
     let _alone = alone();
-    let (queue, log) = lone_queue("drop");
+    let temp = TempDir::new().unwrap();
+    let (queue, log) = lone_queue(&temp);
     let last = format!("echo $JOB >> {}", log.display());
     for job in ["cat", "false", last.as_str()] {
         queue.ask(&["add", job]).unwrap();
@@ -222,7 +219,6 @@ fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
     assert_eq!(queue.ask(&["drop", "2"]), Ok("2 false".into()));
     wait_until_empty(&queue);
     assert_eq!(fs::read_to_string(&log).unwrap(), "3\n");
-    fs::remove_file(&log).unwrap();
 }
 
 /// Jobs added after the backup are not in the restored state, but receivers have seen their
@@ -230,7 +226,8 @@ fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
 #[test]
 fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave() {
     let _alone = alone();
-    let (queue, log) = lone_queue("raise");
+    let temp = TempDir::new().unwrap();
+    let (queue, log) = lone_queue(&temp);
     queue.ask(&["add", "true"]).unwrap();
     assert_eq!(queue.ask(&["raise"]), Ok(String::new()));
     let job = format!("echo $JOB >> {}", log.display());
@@ -238,7 +235,6 @@ fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave()
     wait_until_empty(&queue);
     let number = fs::read_to_string(&log).unwrap();
     assert!(number.trim().parse::<u64>().unwrap() > 1_000_000_000);
-    fs::remove_file(&log).unwrap();
 }
 
 /// Sends a request that ends too early, and waits until the server has closed the connection.
@@ -290,7 +286,8 @@ fn until_answered(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
 #[test]
 fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
     let _alone = alone();
-    let dir = std::env::temp_dir().join(format!("http-store-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+    let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 3);
     let at: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
     let run = |place: usize| {
@@ -343,7 +340,8 @@ fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
 #[test]
 fn a_store_that_is_told_to_stop_answers_open_requests_first() {
     let _alone = alone();
-    let dir = std::env::temp_dir().join(format!("http-store-stop-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+    let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 1);
     let at = free_addresses(1)[0];
     let node = store.listen(&["run", "1", &at.to_string()]);
@@ -385,7 +383,8 @@ fn ask_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -
 #[test]
 fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let _alone = alone();
-    let dir = std::env::temp_dir().join(format!("over-tcp-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+    let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "over_tcp"), dir.clone(), 3);
     store.ask(&["init"]).unwrap();
     assert!(store.ask(&["init"]).is_err(), "a cluster is created once");

@@ -214,8 +214,8 @@
 //!     fn take(&mut self, requests: &mut Vec<Request>) { requests.append(&mut self.says); }
 //! }
 //!
-//! # let dir = std::env::temp_dir().join(format!("files-{}", std::process::id()));
-//! # fs::create_dir_all(&dir)?;
+//! # let temp = tempfile::tempdir()?;
+//! # let dir = temp.path().to_owned();
 //! let mut files = Files { dir, says: vec![Request::FoundPrepared { transactions: vec![] }] };
 //! # files.says.clear();
 //! # let transaction = Transaction { coordinator: consensus_core::NodeId(1), boot: consensus_core::Boot(1), sequence: 1 };
@@ -228,7 +228,6 @@
 //! # fs::remove_file(files.file(transaction, "published"))?;
 //! # files.tell(Event::Commit { transaction, redo: "".into() });
 //! # assert!(matches!(files.says[..], [_, _, Request::Done { .. }]));
-//! # fs::remove_dir_all(&files.dir)?;
 //! # Ok::<(), io::Error>(())
 //! ```
 //!

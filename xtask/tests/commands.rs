@@ -4,10 +4,11 @@ use rustix::process::Pid;
 use std::{
     fs,
     os::unix::fs::{PermissionsExt as _, symlink},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 
 #[path = "commands/faults.rs"]
 mod faults;
@@ -45,26 +46,27 @@ fn with_costs(mut cluster: impl FnMut() -> Output) -> Output {
 
 /// A temporary directory for one test, removed when dropped. It is not beside the build, whose path
 /// may have blanks and letters that a file for `--hosts` and the tests' command lines cannot have.
-struct TestDir(PathBuf);
+struct TestDir(TempDir);
 
 impl TestDir {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("xtask-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).expect("the test directory is writable");
-        Self(path)
+    fn new() -> Self {
+        Self(TempDir::with_prefix("xtask-").expect("the temporary directory is writable"))
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
     }
 
     /// A path of the program that is as plain.
     fn program(&self) -> String {
-        let link = self.0.join("program");
+        let link = self.path().join("program");
         symlink(env!("CARGO_BIN_EXE_xtask"), &link).expect("the test directory is writable");
         link.to_str().expect("the path is text").to_owned()
     }
 
     /// A shell script in place of `ssh`: `does` finds the name of the machine in `$1`, and the command for it in `$2`.
     fn ssh(&self, does: &str) -> PathBuf {
-        let ssh = self.0.join("ssh");
+        let ssh = self.path().join("ssh");
         let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{does}\n");
         fs::write(&ssh, script).expect("the test directory is writable");
         fs::set_permissions(&ssh, fs::Permissions::from_mode(0o700)).expect("it is ours");
@@ -72,13 +74,7 @@ impl TestDir {
     }
 
     fn text(&self) -> &str {
-        self.0.to_str().expect("the path is text")
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        self.path().to_str().expect("the path is text")
     }
 }
 
@@ -110,7 +106,7 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
 
 #[test]
 fn what_cannot_be_done_is_one_line_and_status_2() {
-    let empty = TestDir::new("empty");
+    let empty = TestDir::new();
     for words in [
         &["cluster", "--nodes", "0"][..],
         &["cluster", "--algorithm", "viewstamped"],
@@ -188,7 +184,7 @@ fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
 
 #[test]
 fn certificates_are_made_once_and_a_key_that_others_read_is_refused() {
-    let directory = TestDir::new("certs");
+    let directory = TestDir::new();
     let made = xtask(&["certs", directory.text(), "--nodes", "2"]);
     assert!(made.status.success(), "{}", text(&made.stderr));
     for name in [
@@ -198,11 +194,11 @@ fn certificates_are_made_once_and_a_key_that_others_read_is_refused() {
         "client.pem",
         "operator.key",
     ] {
-        assert!(directory.0.join(name).exists(), "{name}");
+        assert!(directory.path().join(name).exists(), "{name}");
     }
     assert_eq!(xtask(&["certs", directory.text()]).status.code(), Some(2));
 
-    let config = directory.0.join("node.toml");
+    let config = directory.path().join("node.toml");
     let written = r#"
 algorithm = "raft"
 node = 1
@@ -223,10 +219,10 @@ address = "127.0.0.1:1"
     assert_eq!(unformatted.status.code(), Some(2));
     let formatted = xtask(&["node", "--config", config, "--format"]);
     assert!(formatted.status.success(), "{}", text(&formatted.stderr));
-    let whole = xtask(&["wal", directory.0.join("data").to_str().expect("text")]);
+    let whole = xtask(&["wal", directory.path().join("data").to_str().expect("text")]);
     assert!(whole.status.success(), "{}", text(&whole.stderr));
 
-    let key = directory.0.join("node-1.key");
+    let key = directory.path().join("node-1.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
     let exposed = xtask(&["node", "--config", config]);
     assert_eq!(exposed.status.code(), Some(2));
@@ -317,8 +313,8 @@ fn a_seed_replays_to_the_same_trace() {
 
 #[test]
 fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
-    let directory = TestDir::new("compared");
-    let drawing = directory.0.join("story.svg");
+    let directory = TestDir::new();
+    let drawing = directory.path().join("story.svg");
     let story = "story_6_the_coordinator_dies";
     let output = xtask(&["scenario", story, "--svg", drawing.to_str().expect("text")]);
     let (shown, said) = (text(&output.stdout), text(&output.stderr));
@@ -330,7 +326,7 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
             .expect(algorithm);
         let (steps, _) = played.split_once("> restart a").expect("it comes back");
         assert_eq!(steps.contains("> expect locked b T"), lock, "{steps}");
-        let file = directory.0.join(format!("story-{algorithm}.svg"));
+        let file = directory.path().join(format!("story-{algorithm}.svg"));
         let svg = fs::read_to_string(file).expect("it was drawn");
         assert!(svg.starts_with("<svg"), "{svg}");
     }
@@ -340,8 +336,8 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
 /// The drawing beside the trace would be that of another run.
 #[test]
 fn a_scenario_that_fails_is_not_drawn_and_says_so() {
-    let directory = TestDir::new("undrawn");
-    let [story, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.0.join(name));
+    let directory = TestDir::new();
+    let [story, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
     let play = |expected: &str| {
         let nodes = "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
         let text = format!("{nodes}begin a T b c\npass 100ms\nexpect outcome T {expected}\n");
@@ -364,7 +360,7 @@ fn a_scenario_that_fails_is_not_drawn_and_says_so() {
 /// Nodes, clients, a fault, the checker and the report, end to end.
 #[test]
 fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
-    let directory = TestDir::new("cluster");
+    let directory = TestDir::new();
     let line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
                 --read-ratio 0.3 --seed 7 --fault kill:3@500ms+500ms --json --out";
     let mut pid = 0;
@@ -397,7 +393,7 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     assert!(run["rss_bytes_max"].as_u64() > Some(0));
     let names: Vec<_> = json["runs"].as_array().expect("a list").iter().collect();
     assert!(names.iter().any(|run| run["algorithm"] == "echo"));
-    assert!(directory.0.join("report.html").exists());
+    assert!(directory.path().join("report.html").exists());
 
     let rebuilt = xtask(&["report", directory.text()]);
     assert!(rebuilt.status.success(), "{}", text(&rebuilt.stderr));
@@ -407,7 +403,7 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
 /// The nodes exit however the command does. Here it gets SIGKILL, which it cannot handle.
 #[test]
 fn a_killed_command_leaves_no_process_behind() {
-    let directory = TestDir::new("killed");
+    let directory = TestDir::new();
     let line = "cluster --algorithm paxos --duration 600 --clients 1 --out";
     let mut running = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line.split_whitespace().chain([directory.text()]))
@@ -422,15 +418,18 @@ fn a_killed_command_leaves_no_process_behind() {
     running.kill().expect("it runs");
     running.wait().expect("it ends");
     eventually("they end", || nodes_of(pid).is_empty());
-    let left = directory.0.join("cluster").join(format!("paxos-{pid}-0"));
+    let left = directory
+        .path()
+        .join("cluster")
+        .join(format!("paxos-{pid}-0"));
     assert!(left.exists(), "the nodes' files are elsewhere");
 }
 
 /// As by a build during the measurement: nodes that start later are of the same version.
 #[test]
 fn a_cluster_goes_on_when_its_program_is_replaced() {
-    let directory = TestDir::new("replaced");
-    let program = directory.0.join("measured");
+    let directory = TestDir::new();
+    let program = directory.path().join("measured");
     // Not by this process: while it writes a program, a child of another test may hold the file open.
     let copied = Command::new("cp")
         .args([env!("CARGO_BIN_EXE_xtask").as_ref(), program.as_os_str()])
@@ -461,7 +460,7 @@ fn a_cluster_goes_on_when_its_program_is_replaced() {
 
 #[test]
 fn a_source_that_cannot_be_written_is_refused_with_the_way_out() {
-    let directory = TestDir::new("read-only");
+    let directory = TestDir::new();
     let output = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["cluster", "--out", directory.text()])
         .env("CARGO_TARGET_DIR", "/proc/self/status")
@@ -476,7 +475,7 @@ fn a_source_that_cannot_be_written_is_refused_with_the_way_out() {
 
 #[test]
 fn compare_fails_for_what_is_worse_and_for_nothing_else() {
-    let directory = TestDir::new("compare");
+    let directory = TestDir::new();
     let sample = include_str!("../../bench/testdata/report.json");
     let mut report: serde_json::Value = serde_json::from_str(sample).expect("it is JSON");
     let run = report["runs"][0].clone();
@@ -490,7 +489,7 @@ fn compare_fails_for_what_is_worse_and_for_nothing_else() {
             run
         });
         report["runs"] = runs.collect();
-        let path = directory.0.join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(&path).expect("the test directory is writable");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
@@ -510,19 +509,19 @@ fn compare_fails_for_what_is_worse_and_for_nothing_else() {
 /// nodes killed and restarted, and nothing is left behind.
 #[test]
 fn nodes_run_on_named_hosts_and_leave_nothing_there() {
-    let directory = TestDir::new("hosts");
+    let directory = TestDir::new();
     let ssh = directory.ssh(
         "case $1 in nowhere) echo 'no route to nowhere' >&2; exit 255;; \
          noexec) PATH=${0%/*}/noexec:$PATH;; esac\nexec sh -c \"$2\"",
     );
     // Leaves files as they are: not executable.
-    let chmod = directory.0.join("noexec/chmod");
-    fs::create_dir(directory.0.join("noexec")).expect("the test directory is writable");
+    let chmod = directory.path().join("noexec/chmod");
+    fs::create_dir(directory.path().join("noexec")).expect("the test directory is writable");
     fs::write(&chmod, "#!/bin/sh\n").expect("the test directory is writable");
     fs::set_permissions(&chmod, fs::Permissions::from_mode(0o700)).expect("it is ours");
-    let (far, program) = (directory.0.join("far"), directory.program());
+    let (far, program) = (directory.path().join("far"), directory.program());
     let hosts = |name: &str, text: &str| {
-        let file = directory.0.join(name);
+        let file = directory.path().join(name);
         fs::write(&file, text).expect("the test directory is writable");
         file.to_str().expect("the path is text").to_owned()
     };
@@ -534,7 +533,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 4 --json \
                 --fault kill:leader@300ms+200ms --hosts";
     let words: Vec<&str> = line.split_whitespace().collect();
-    let out = directory.0.join("report");
+    let out = directory.path().join("report");
     let more = ["--ssh", ssh.to_str().expect("text"), "--out"];
     let more = more.into_iter().chain([out.to_str().expect("text")]);
     let run = |file: &str| {

@@ -15,6 +15,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 
 /// Waits until a node that was started has come so far.
 fn until(node: &mut Child, what: &str, holds: impl Fn() -> bool) {
@@ -32,20 +33,11 @@ fn until(node: &mut Child, what: &str, holds: impl Fn() -> bool) {
 
 /// A directory with certificates and a configuration for each of three nodes. It is removed when
 /// the test ends.
-struct Cluster(PathBuf);
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
+struct Cluster(TempDir);
 
 impl Cluster {
-    fn new(name: &str) -> Self {
-        let name = format!("node-files-{name}-{}", std::process::id());
-        let cluster = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&cluster.0);
-        fs::create_dir_all(&cluster.0).unwrap();
+    fn new() -> Self {
+        let cluster = Self(TempDir::new().unwrap());
         cluster.done(&["certs", "certs"]);
         let addresses = free_addresses(3);
         for node in 1..=3 {
@@ -64,7 +56,7 @@ impl Cluster {
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
 
     fn run(&self, words: &[&str]) -> Output {
@@ -91,7 +83,7 @@ impl Cluster {
 
 #[test]
 fn a_disk_is_made_once_in_a_nodes_life() {
-    let cluster = Cluster::new("format");
+    let cluster = Cluster::new();
     let format = ["node", "--config", "3.toml", "--format"];
     let said = cluster.done(&format);
     let disk = said.trim().rsplit(' ').next().unwrap();
@@ -127,7 +119,7 @@ fn a_disk_is_made_once_in_a_nodes_life() {
 
 #[test]
 fn a_check_names_every_problem_and_changes_nothing() {
-    let cluster = Cluster::new("check");
+    let cluster = Cluster::new();
     let check = ["node", "--config", "1.toml", "--check"];
     let said = cluster.refused(&check);
     assert_eq!(said.lines().count(), 1, "{said}");
@@ -169,7 +161,7 @@ fn a_check_names_every_problem_and_changes_nothing() {
 /// fixed members a shared address is a mistake.
 #[test]
 fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start() {
-    let cluster = Cluster::new("shared-address");
+    let cluster = Cluster::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let address = |node: usize| text.rsplit('"').nth(2 * (3 - node) + 1).unwrap();
@@ -207,7 +199,7 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
     if rustix::process::geteuid().is_root() {
         return;
     }
-    let cluster = Cluster::new("unwritable");
+    let cluster = Cluster::new();
     let node = ["node", "--config", "1.toml"];
     cluster.done(&[&node[..], &["--format"]].concat());
     let lock = cluster.file("data-1/lock");
@@ -221,7 +213,7 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
 /// A service manager repeats it, and each counted start is one after a crash for those who watch the node.
 #[test]
 fn a_start_that_cannot_succeed_is_not_counted() {
-    let cluster = Cluster::new("not-counted");
+    let cluster = Cluster::new();
     let node = ["node", "--config", "1.toml"];
     cluster.done(&[&node[..], &["--format"]].concat());
     let before = fs::read(cluster.file("data-1/identity")).unwrap();
@@ -251,7 +243,7 @@ fn a_start_that_cannot_succeed_is_not_counted() {
 
 #[test]
 fn certificates_are_renewed_in_place_and_their_directory_is_private() {
-    let cluster = Cluster::new("renew");
+    let cluster = Cluster::new();
     let mode = fs::metadata(cluster.file("certs"))
         .unwrap()
         .permissions()
@@ -270,7 +262,7 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
 /// Otherwise `--renew | head -1` leaves nodes whose certificates end without notice.
 #[test]
 fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
-    let cluster = Cluster::new("renew-unread");
+    let cluster = Cluster::new();
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
     let before = names.map(read);
@@ -287,7 +279,7 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
 /// A directory named with a slash, and `| head -1`: neither keeps the command from its work.
 #[test]
 fn a_cluster_is_founded_whoever_reads_the_output() {
-    let cluster = Cluster::new("found-unread");
+    let cluster = Cluster::new();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut found = Command::new(program());
@@ -308,7 +300,7 @@ fn a_cluster_is_founded_whoever_reads_the_output() {
 
 #[test]
 fn commands_to_paste_are_quoted() {
-    let cluster = Cluster::new("found-quoted");
+    let cluster = Cluster::new();
     let output = cluster.run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
     assert!(output.status.success());
     let said = String::from_utf8(output.stdout).unwrap();
@@ -320,7 +312,7 @@ fn commands_to_paste_are_quoted() {
 
 #[test]
 fn a_slip_in_the_log_filter_is_named_and_stops_no_node() {
-    let cluster = Cluster::new("log-filter");
+    let cluster = Cluster::new();
     let mut format = Command::new(program());
     format.args(["node", "--config", "1.toml", "--format"]);
     let output = format
@@ -335,7 +327,7 @@ fn a_slip_in_the_log_filter_is_named_and_stops_no_node() {
 
 #[test]
 fn an_algorithm_is_founded_by_its_usual_name() {
-    let cluster = Cluster::new("found-named");
+    let cluster = Cluster::new();
     let found = ["found", "new", "--disks-later", "--at", "db1:4700"];
     cluster.done(&[&found[..], &["--algorithm", "Multi-Paxos"]].concat());
     let config = fs::read_to_string(cluster.file("new/node-1.toml")).unwrap();
@@ -345,7 +337,7 @@ fn an_algorithm_is_founded_by_its_usual_name() {
 /// It would write on into the directory that was moved, while the group counts on another disk.
 #[test]
 fn the_directory_of_a_node_that_runs_is_not_replaced() {
-    let cluster = Cluster::new("rejoin-running");
+    let cluster = Cluster::new();
     cluster.done(&["node", "--config", "1.toml", "--format"]);
     let mut node = Command::new(program());
     node.args(["node", "--config", "1.toml"]);
@@ -364,7 +356,7 @@ fn the_directory_of_a_node_that_runs_is_not_replaced() {
 /// Afterwards the group would count on a disk that the file does not name.
 #[test]
 fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
-    let cluster = Cluster::new("rejoin-unwritable");
+    let cluster = Cluster::new();
     cluster.done(&["node", "--config", "1.toml", "--format"]);
     // Nothing can be written in place of a directory.
     fs::create_dir(cluster.file("1.toml.new")).unwrap();
@@ -376,7 +368,7 @@ fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
 
 #[test]
 fn a_new_node_among_the_founders_is_refused_by_the_check_and_by_the_start() {
-    let cluster = Cluster::new("lists-itself");
+    let cluster = Cluster::new();
     cluster.done(&["node", "--config", "3.toml", "--format"]);
     let file = cluster.file("3.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -400,7 +392,7 @@ fn a_new_node_among_the_founders_is_refused_by_the_check_and_by_the_start() {
 
 #[test]
 fn certificates_that_could_not_all_be_written_are_made_again() {
-    let cluster = Cluster::new("certs-cut-off");
+    let cluster = Cluster::new();
     // Nothing can be written in place of a directory.
     fs::create_dir_all(cluster.file("new/node-2.pem")).unwrap();
     let said = cluster.refused(&["certs", "new"]);
@@ -413,7 +405,7 @@ fn certificates_that_could_not_all_be_written_are_made_again() {
 /// At a node, `ca.key` is not among its files.
 #[test]
 fn certificates_of_another_cluster_replace_no_file() {
-    let cluster = Cluster::new("certs-there");
+    let cluster = Cluster::new();
     fs::remove_file(cluster.file("certs/ca.key")).unwrap();
     let all = || {
         let entries = fs::read_dir(cluster.file("certs")).unwrap();
@@ -436,7 +428,7 @@ fn certificates_of_another_cluster_replace_no_file() {
 /// By a power loss, while the files were copied to their places.
 #[test]
 fn certificates_whose_making_was_cut_off_are_made_again() {
-    let cluster = Cluster::new("certs-power-loss");
+    let cluster = Cluster::new();
     let unfinished = cluster.file("new/.xtask-certs-unfinished");
     fs::create_dir(cluster.file("new")).unwrap();
     fs::rename(cluster.file("certs"), &unfinished).unwrap();
@@ -453,7 +445,7 @@ fn certificates_whose_making_was_cut_off_are_made_again() {
 /// The operator has mixed up the files of two clusters.
 #[test]
 fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
-    let cluster = Cluster::new("other-cluster");
+    let cluster = Cluster::new();
     let at: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let at = at.join(",");
     cluster.done(&["found", "a", "--disks-later", "--at", &at]);
@@ -481,7 +473,7 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
 /// Afterwards the node could neither start nor be readmitted.
 #[test]
 fn a_rejoin_that_no_group_can_grant_leaves_the_directory_in_its_place() {
-    let cluster = Cluster::new("rejoin-fixed");
+    let cluster = Cluster::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     for algorithm in ["twophase", "threephase", "paxos"] {
@@ -507,7 +499,7 @@ fn is_left_in_place(cluster: &Cluster, config: &str, operator: &str, why: &str) 
 
 #[test]
 fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
-    let cluster = Cluster::new("advice-fixed");
+    let cluster = Cluster::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("\"raft\"", "\"twophase\"")).unwrap();
@@ -535,7 +527,7 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
 /// A group with fixed members cannot readmit a node, and the rest of the directory is intact.
 #[test]
 fn a_damaged_founding_file_is_replaced_by_that_of_another_founder() {
-    let cluster = Cluster::new("founding-damaged");
+    let cluster = Cluster::new();
     let at: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let found = ["found", "new", "--algorithm", "twophase", "--at"];
     cluster.done(&[&found[..], &[&at.join(",")]].concat());
@@ -562,7 +554,7 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_founder() {
 /// As after a `--rejoin` that the group did not answer.
 #[test]
 fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
-    let cluster = Cluster::new("other-disk");
+    let cluster = Cluster::new();
     let node = ["node", "--config", "1.toml"];
     let format = [&node[..], &["--format"]].concat();
     cluster.done(&format);
@@ -585,7 +577,7 @@ fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
 /// directory permanently.
 #[test]
 fn shards_with_a_coordinator_elsewhere_are_refused() {
-    let cluster = Cluster::new("shards-apart");
+    let cluster = Cluster::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("\"raft\"", "\"twophase\"\nshards = 4");

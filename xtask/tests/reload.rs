@@ -13,7 +13,7 @@ use std::{
     fmt::Write as _,
     fs,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Command, Stdio},
     sync::{
         Arc,
@@ -21,6 +21,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 const CLUSTER: ClusterId = ClusterId(0x5ec);
@@ -31,7 +32,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Three Raft nodes, each a process, in a temporary directory.
 struct Nodes {
-    directory: PathBuf,
+    directory: TempDir,
     children: Vec<Child>,
     addresses: BTreeMap<NodeId, SocketAddr>,
 }
@@ -42,7 +43,6 @@ impl Drop for Nodes {
             let _ = child.kill();
             let _ = child.wait();
         }
-        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -55,9 +55,7 @@ fn xtask() -> Command {
 impl Nodes {
     /// Starts the nodes with certificates of `authority`; they trust `trusted`.
     fn start(authority: &ClusterCa, trusted: &[&ClusterCa]) -> Self {
-        let name = format!("reload-{}", std::process::id());
-        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::create_dir_all(&directory).expect("the test directory is writable");
+        let directory = TempDir::new().expect("the temporary directory is writable");
         let addresses: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(3)).collect();
         let mut nodes = Self {
             directory,
@@ -86,7 +84,7 @@ impl Nodes {
         for (peer, address) in &self.addresses {
             let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
         }
-        let file = self.directory.join(format!("{id}.toml"));
+        let file = self.directory.path().join(format!("{id}.toml"));
         fs::write(&file, text).expect("the test directory is writable");
         file
     }
@@ -94,7 +92,7 @@ impl Nodes {
     fn certify(&self, id: NodeId, authority: &ClusterCa) {
         let issued = authority.issue(Role::Node(id)).expect("issued");
         let [certificate, key] =
-            ["pem", "key"].map(|kind| self.directory.join(format!("{id}.{kind}")));
+            ["pem", "key"].map(|kind| self.directory.path().join(format!("{id}.{kind}")));
         issued
             .save(&certificate, &key)
             .expect("the test directory is writable");
@@ -103,7 +101,7 @@ impl Nodes {
     fn trust(&self, authorities: &[&ClusterCa]) {
         let mut bundle = String::new();
         for (number, authority) in authorities.iter().enumerate() {
-            let directory = self.directory.join(format!("authority-{number}"));
+            let directory = self.directory.path().join(format!("authority-{number}"));
             fs::create_dir_all(&directory).expect("the test directory is writable");
             authority
                 .save(&directory)
@@ -111,7 +109,7 @@ impl Nodes {
             bundle += &fs::read_to_string(directory.join("ca.pem")).expect("it was written");
             fs::remove_dir_all(&directory).expect("the test directory is writable");
         }
-        fs::write(self.directory.join("trust.pem"), bundle)
+        fs::write(self.directory.path().join("trust.pem"), bundle)
             .expect("the test directory is writable");
     }
 

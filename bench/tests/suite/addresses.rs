@@ -39,7 +39,7 @@ async fn remove(operator: &Client, node: NodeId) {
 /// A client learns the members and the leader from the group, even if the leader joined later and
 /// all initial members have been removed.
 async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options: A::Options) {
-    let mut group = Group::<A>::of_three("followed", options).await;
+    let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     let before = group.client_of_founders();
     let mut session = before.session(TIMEOUT).await.unwrap();
@@ -87,7 +87,7 @@ async fn clients_that_know_the_founders_follow_a_multipaxos_group() {
 /// Every address in the log is wrong, and only a leader could change that. So nodes also try the addresses
 /// that the operator configures.
 async fn all_members_move_at_once<A: LogProtocol>(options: A::Options) {
-    let mut group = Group::<A>::of_three("moved", options).await;
+    let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     group.grow(4..=6).await;
     for id in 1..=3 {
@@ -123,7 +123,7 @@ async fn all_members_move_at_once<A: LogProtocol>(options: A::Options) {
         node.set_addresses(moved.clone());
     }
     until("one of them leads", || group.leader().is_some()).await;
-    let identity = group.ca.issue(Role::Client).unwrap();
+    let identity = group.directory.authority().issue(Role::Client).unwrap();
     let one = [(NodeId(4), moved[&NodeId(4)])].into();
     let client = Client::connect(one, &identity, Limits::default(), None).unwrap();
     drop(client.session(TIMEOUT).await.unwrap());

@@ -2,14 +2,14 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{TIMEOUT, TestDir, free_addresses};
+use crate::support::TIMEOUT;
 use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine,
     runtime::{NodeError, Placement},
     service::replicated_log::Limits,
 };
-use net_quic::{ClusterDir, node};
+use net_quic::{node, testing::TestDir};
 use raft::Raft;
 use std::iter::Once;
 
@@ -35,10 +35,9 @@ impl StateMachine for Sum {
     }
 }
 
-async fn an_application_panics_and_is_mended(placement: Placement, name: &str) {
-    let directory = TestDir::new(&format!("apply-{name}"));
-    let address = free_addresses(1..=1)[&NodeId(1)];
-    let cluster = ClusterDir::open_or_create(&directory.0, &[address]).unwrap();
+async fn an_application_panics_and_is_mended(placement: Placement) {
+    let cluster = TestDir::new(1);
+
     let start = async |mended| {
         let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;
@@ -83,10 +82,10 @@ async fn an_application_panics_and_is_mended(placement: Placement, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_on_a_task_of_its_own_panics_and_is_mended() {
-    an_application_panics_and_is_mended(Placement::Apart, "apart").await;
+    an_application_panics_and_is_mended(Placement::Apart).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_on_the_protocols_task_panics_and_is_mended() {
-    an_application_panics_and_is_mended(Placement::Together, "together").await;
+    an_application_panics_and_is_mended(Placement::Together).await;
 }

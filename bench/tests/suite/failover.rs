@@ -24,7 +24,7 @@ use std::{
 /// A leader is killed. Measures how much longer than the election a caller waits, until that is short in one of a few
 /// rounds: everything else on the machine only adds to it.
 async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options: A::Options) {
-    let mut group = Group::<A>::of_three("fail-over", options).await;
+    let mut group = Group::<A>::of_three(options).await;
     let links: BTreeMap<u16, _> = (1..=3).map(|id| (id, LinkControl::new(1))).collect();
     for id in 1..=3 {
         group.stop(id).await;
@@ -83,7 +83,7 @@ async fn a_caller_of_a_multipaxos_group_waits_little_longer_than_the_election() 
 /// Regression test: the followers of an idle group took a second to detect their leader's failure,
 /// although clients were calling them.
 async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
-    let group = Group::<A>::of_three("woken", options).await;
+    let group = Group::<A>::of_three(options).await;
     for calls in [true, false] {
         let all_rest = || group.nodes.values().all(RunningNode::is_resting);
         until("the group rests", all_rest).await;

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{CLUSTER, TestDir, free_addresses, until, until_free};
+use crate::support::{until, until_free};
 use consensus_core::{
     NodeId,
     runtime::Runnable,
@@ -14,32 +14,23 @@ use consensus_core::{
 };
 use multipaxos::MultiPaxos;
 use net_quic::{
-    ClusterCa, ClusterDir, Counter, Role,
+    Counter, Role,
     node::{self, Durability, RunningNode, Settings, StartError},
+    testing::TestDir,
 };
 use raft::Raft;
-use std::{collections::BTreeMap, fs, net::SocketAddr};
+use std::collections::BTreeMap;
 
-/// Three nodes whose directories are formatted one by one, not through a `ClusterDir`.
+/// Three nodes whose directories are formatted one by one.
 struct Formatted {
     directory: TestDir,
-    ca: ClusterCa,
-    addresses: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl Formatted {
-    fn new(name: &str) -> Self {
-        let group = Self {
-            directory: TestDir::new(&format!("founding-{name}")),
-            ca: ClusterCa::generate(CLUSTER).unwrap(),
-            addresses: free_addresses(1..=3),
-        };
-        (1..=3).for_each(|id| group.format(id));
-        group
-    }
-
-    fn format(&self, id: u16) {
-        node::init(&self.directory.data(id), CLUSTER, NodeId(id)).unwrap();
+    fn new() -> Self {
+        Self {
+            directory: TestDir::formatted_separately(3),
+        }
     }
 
     async fn start<A: Runnable>(
@@ -47,12 +38,16 @@ impl Formatted {
         id: u16,
         founders: &[u16],
     ) -> Result<RunningNode<A>, StartError> {
-        let place = |id: &u16| (NodeId(*id), self.addresses[&NodeId(*id)]);
+        let place = |id: &u16| (NodeId(*id), self.directory.address(NodeId(*id)));
         let members = founders.iter().map(place).collect();
-        until_free(self.addresses[&NodeId(id)]).await;
-        let identity = self.ca.issue(Role::Node(NodeId(id))).unwrap();
-        let mut settings = Settings::<A>::new(CLUSTER, NodeId(id), identity, members);
-        settings.durability = Durability::fsync(self.directory.data(id));
+        until_free(self.directory.address(NodeId(id))).await;
+        let identity = self
+            .directory
+            .authority()
+            .issue(Role::Node(NodeId(id)))
+            .unwrap();
+        let mut settings = Settings::<A>::new(self.directory.id(), NodeId(id), identity, members);
+        settings.durability = Durability::fsync(self.directory.data(NodeId(id)));
         node::start(settings).await
     }
 
@@ -67,7 +62,8 @@ impl Formatted {
         })
         .await;
         let has_met_all = |id: &u16| {
-            let founding = Founding::read(&RealFileSystem, &self.directory.data(*id)).unwrap();
+            let founding =
+                Founding::read(&RealFileSystem, &self.directory.data(NodeId(*id))).unwrap();
             let met = founding.unwrap().disks;
             ids.iter()
                 .all(|other| other == id || met.contains_key(&NodeId(*other)))
@@ -83,7 +79,7 @@ impl Formatted {
 /// they never get.
 #[tokio::test]
 async fn a_start_with_other_founders_or_another_protocol_is_refused_by_name() {
-    let group = Formatted::new("others");
+    let group = Formatted::new();
     group.run(&[1, 2, 3]).await;
     for founders in [&[1][..], &[1, 2]] {
         let error = group.start::<Raft>(1, founders).await.unwrap_err();
@@ -102,7 +98,7 @@ async fn a_start_with_other_founders_or_another_protocol_is_refused_by_name() {
 /// Nothing was promised yet, so a mistake in the list of initial members can be corrected.
 #[tokio::test]
 async fn the_founders_of_a_node_that_has_written_nothing_may_be_said_anew() {
-    let group = Formatted::new("mistake");
+    let group = Formatted::new();
     let alone = group.start::<Raft>(1, &[1, 2]).await.unwrap();
     alone.shutdown().await.unwrap();
     group.run(&[1, 2, 3]).await;
@@ -121,10 +117,9 @@ async fn is_refused(two: RunningNode<Raft>, three: RunningNode<Raft>) {
 
 #[tokio::test]
 async fn a_blank_disk_does_not_vote_for_one_that_another_node_has_met() {
-    let group = Formatted::new("met");
+    let group = Formatted::new();
     group.run(&[1, 2, 3]).await;
-    fs::remove_dir_all(group.directory.data(3)).unwrap();
-    group.format(3);
+    group.directory.format(NodeId(3));
     // Both have been restarted, so they know each other only from their disks.
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
@@ -136,9 +131,7 @@ async fn a_blank_disk_does_not_vote_for_one_that_another_node_has_met() {
 /// together.
 #[tokio::test]
 async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
-    let directory = TestDir::new("founding-never");
-    let addresses: Vec<_> = free_addresses(1..=3).into_values().collect();
-    let cluster = ClusterDir::open_or_create(&directory.0, &addresses).unwrap();
+    let cluster = TestDir::new(3);
     let start = async |id| {
         let settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
         until_free(settings.members[&NodeId(id)]).await;
@@ -149,39 +142,43 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
     one.shutdown().await.unwrap();
     three.shutdown().await.unwrap();
 
-    let data = cluster.data(NodeId(3));
-    fs::remove_dir_all(&data).unwrap();
-    let identity = cluster.identity(Role::Client).unwrap();
-    node::init(&data, identity.name().cluster, NodeId(3)).unwrap();
+    cluster.format(NodeId(3));
     is_refused(start(2).await, start(3).await).await;
 }
 
 /// The same for nodes that were formatted one by one, once the operator has named the disks.
 #[tokio::test]
 async fn disks_can_be_named_by_hand() {
-    let group = Formatted::new("named");
-    fs::remove_dir_all(group.directory.data(3)).unwrap();
-    let disk = node::init(&group.directory.data(3), CLUSTER, NodeId(3)).unwrap();
+    let group = Formatted::new();
+    let disk = group.directory.format(NodeId(3));
     node::name_disks(
-        &group.directory.data(2),
+        &group.directory.data(NodeId(2)),
         &BTreeMap::from([(NodeId(3), disk)]),
     )
     .unwrap();
     // Nodes 1 and 3 would wait for node 2 unless they know all disks.
-    let disk_of = |id| (NodeId(id), wal::whose(&group.directory.data(id)).unwrap().1);
+    let disk_of = |id| {
+        (
+            NodeId(id),
+            wal::whose(&group.directory.data(NodeId(id))).unwrap().1,
+        )
+    };
     for id in [1, 3] {
-        node::name_disks(&group.directory.data(id), &[1, 2, 3].map(disk_of).into()).unwrap();
+        node::name_disks(
+            &group.directory.data(NodeId(id)),
+            &[1, 2, 3].map(disk_of).into(),
+        )
+        .unwrap();
     }
     group.run(&[1, 3]).await;
-    fs::remove_dir_all(group.directory.data(3)).unwrap();
-    group.format(3);
+    group.directory.format(NodeId(3));
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
     is_refused(two, three).await;
 
     // The list may contain the node itself.
     node::name_disks(
-        &group.directory.data(3),
+        &group.directory.data(NodeId(3)),
         &BTreeMap::from([(NodeId(3), disk)]),
     )
     .unwrap();

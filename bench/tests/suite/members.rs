@@ -16,7 +16,7 @@ use net_quic::{
 use std::{fs, time::Duration};
 
 async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
-    let mut group = Group::<A>::of_three("replaced", options).await;
+    let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
     load.goes_on(200).await;
@@ -109,7 +109,11 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.stop(4).await;
 
     // The same node number with another disk is not the member: the others refuse its connections.
-    fs::rename(group.directory.data(4), group.directory.0.join("kept")).unwrap();
+    fs::rename(
+        group.directory.data(NodeId(4)),
+        group.directory.scratch("kept"),
+    )
+    .unwrap();
     group.format(4);
     group.join(4, Joins::New, Some(address)).await;
     let left = *group.nodes.keys().find(|id| **id != 4).unwrap();
@@ -119,8 +123,12 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     })
     .await;
     group.stop(4).await;
-    fs::remove_dir_all(group.directory.data(4)).unwrap();
-    fs::rename(group.directory.0.join("kept"), group.directory.data(4)).unwrap();
+    fs::remove_dir_all(group.directory.data(NodeId(4))).unwrap();
+    fs::rename(
+        group.directory.scratch("kept"),
+        group.directory.data(NodeId(4)),
+    )
+    .unwrap();
     group.join(4, Joins::New, Some(address)).await;
     load.goes_on(50).await;
     load.end().await;
@@ -150,13 +158,13 @@ async fn a_multipaxos_group_is_replaced_node_by_node_under_load() {
 /// A node that lost its disk returns under the same ID with a new disk. The group continues without
 /// it, adds it as a learner, and counts its vote only once it has caught up.
 async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk: bool) {
-    let mut group = Group::<A>::of_three(&format!("lost-{names_disk}"), options).await;
+    let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
     load.goes_on(200).await;
     let address = group.founders[&NodeId(2)];
     group.stop(2).await;
-    fs::remove_dir_all(group.directory.data(2)).unwrap();
+    fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
     load.goes_on(50).await;
 
     let disk = Some(group.format(2))
@@ -204,16 +212,16 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
 /// permanently, unless they had connected while it was a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() {
-    let mut group = Group::<raft::Raft>::of_three("unmet", raft::Options::default()).await;
+    let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let (second, address) = (NodeId(2), group.founders[&NodeId(2)]);
     until("the first node has kept the disk of the second", || {
-        let founding = Founding::read(&RealFileSystem, &group.directory.data(1)).unwrap();
+        let founding = Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&second))
     })
     .await;
     group.lead(3).await;
     group.stop(2).await;
-    fs::remove_dir_all(group.directory.data(2)).unwrap();
+    fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
     group.format(2);
     let any_disk = net_quic::member(second, DiskId::default(), address);
     let entry = group.readmit(any_disk).await;
@@ -249,17 +257,17 @@ async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() 
 /// and served without all that had been committed meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
-    let mut group = Group::<raft::Raft>::of_three("behind", raft::Options::default()).await;
+    let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let founders = group.founders.clone();
     until("the first node has kept the disk of the third", || {
-        let founding = Founding::read(&RealFileSystem, &group.directory.data(1)).unwrap();
+        let founding = Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&NodeId(3)))
     })
     .await;
     group.stop(1).await;
     group.grow(4..=5).await;
     group.stop(3).await;
-    fs::remove_dir_all(group.directory.data(3)).unwrap();
+    fs::remove_dir_all(group.directory.data(NodeId(3))).unwrap();
     let member = net_quic::member(NodeId(3), group.format(3), founders[&NodeId(3)]);
     let entry = group.readmit(member).await;
     let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
@@ -304,7 +312,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
 /// leader was elected where only that one could be.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
-    let mut group = Group::<raft::Raft>::of_three("earlier", raft::Options::default()).await;
+    let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let fourth = NodeId(4);
     group.grow(4..=4).await;
     until("the first node knows the fourth", || {
@@ -317,7 +325,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     group.stop(1).await;
     group.remove(4).await;
     group.stop(4).await;
-    fs::remove_dir_all(group.directory.data(4)).unwrap();
+    fs::remove_dir_all(group.directory.data(NodeId(4))).unwrap();
     let member = net_quic::member(fourth, group.format(4), address);
     let entry = group.readmit(member).await;
     group.join(4, Joins::Again(entry), Some(address)).await;

@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{TIMEOUT, TestDir, free_addresses, until_free};
+use crate::support::{TIMEOUT, until_free};
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, runtime::Progress};
 use multipaxos::MultiPaxos;
 use net_quic::{
-    ClusterDir,
     node::{LogProtocol, ReplicaNode},
+    testing::TestDir,
 };
 use raft::Raft;
 use std::{
@@ -38,28 +38,9 @@ impl StateMachine for Count {
     }
 }
 
-struct Nodes {
-    _directory: TestDir,
-    cluster: ClusterDir,
-}
-
-impl Nodes {
-    fn new(name: &str) -> Self {
-        let directory = TestDir::new(name);
-        let addresses: Vec<_> = free_addresses(1..=3).into_values().collect();
-        let cluster = ClusterDir::open_or_create(&directory.0, &addresses).unwrap();
-        Self {
-            _directory: directory,
-            cluster,
-        }
-    }
-
-    async fn start<A: LogProtocol>(&self, id: u16, count: &Count) -> ReplicaNode<A> {
-        let settings = self.cluster.settings::<A>(NodeId(id)).unwrap();
-        until_free(settings.members[&NodeId(id)]).await;
-        let started = self.cluster.start(NodeId(id), count.clone());
-        started.await.unwrap()
-    }
+async fn start<A: LogProtocol>(cluster: &TestDir, id: u16, count: &Count) -> ReplicaNode<A> {
+    until_free(cluster.address(NodeId(id))).await;
+    cluster.start(NodeId(id), count.clone()).await.unwrap()
 }
 
 async fn ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
@@ -70,11 +51,11 @@ async fn ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
 /// A service that opens its port when its node is ready gets no command before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_multi_paxos_are_ready_without_a_client() {
-    let nodes = Nodes::new("ready-multipaxos");
+    let cluster = TestDir::new(3);
     let count = Count::default();
     let mut running = Vec::new();
     for id in 1..=3 {
-        running.push(nodes.start::<MultiPaxos>(id, &count).await);
+        running.push(start::<MultiPaxos>(&cluster, id, &count).await);
     }
     for node in &running {
         let ready = ready(node).await;
@@ -89,12 +70,12 @@ async fn nodes_of_multi_paxos_are_ready_without_a_client() {
 /// In a rolling upgrade the next node is stopped then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_is_ready_when_it_has_what_was_written_meanwhile() {
-    let nodes = Nodes::new("ready-raft");
+    let cluster = TestDir::new(3);
     let mut running = Vec::new();
     for id in 1..=3 {
-        running.push(nodes.start::<Raft>(id, &Count::default()).await);
+        running.push(start::<Raft>(&cluster, id, &Count::default()).await);
     }
-    let client = nodes.cluster.client().unwrap();
+    let client = cluster.client().unwrap();
     let mut session = client.session(TIMEOUT).await.unwrap();
     let led = ready(&running[0]).await.leadership.leader.unwrap();
     session.call("before").await.unwrap();
@@ -108,7 +89,7 @@ async fn a_restarted_node_is_ready_when_it_has_what_was_written_meanwhile() {
         session.call(vec![b'w'; 10_000]).await.unwrap();
     }
     let count = Count::default();
-    let again = nodes.start::<Raft>(id, &count).await;
+    let again = start::<Raft>(&cluster, id, &count).await;
     ready(&again).await;
     assert_eq!(count.0.load(SeqCst), 201);
 }

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, CLUSTER, TIMEOUT, TestDir, ask, holdings, introduce, transfer};
+use crate::support::{ANYWHERE, TIMEOUT, ask, holdings, introduce, transfer};
 use bench::app::bank;
 use bytes::Bytes;
 use consensus_core::{
@@ -13,8 +13,9 @@ use consensus_core::{
     service::Refusal,
 };
 use net_quic::{
-    Client, ClusterCa, Limits, LinkControl, Role, SessionError, SessionOptions,
+    Client, Limits, LinkControl, Role, SessionError, SessionOptions,
     node::{self, Durability, RunningNode, Settings},
+    testing::TestDir,
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -22,22 +23,21 @@ use twophase::TwoPhase;
 
 const CLIENT: ClientId = ClientId(9);
 
-async fn start<A: Runnable>(ca: &ClusterCa, directory: &TestDir, id: u16) -> RunningNode<A> {
-    start_behind(None, ca, directory, id).await
+async fn start<A: Runnable>(directory: &TestDir, id: u16) -> RunningNode<A> {
+    start_behind(None, directory, id).await
 }
 
 async fn start_behind<A: Runnable>(
     link: Option<LinkControl>,
-    ca: &ClusterCa,
     directory: &TestDir,
     id: u16,
 ) -> RunningNode<A> {
-    let identity = ca.issue(Role::Node(NodeId(id))).unwrap();
+    let identity = directory.authority().issue(Role::Node(NodeId(id))).unwrap();
     let members = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
     let settings = Settings::<A> {
-        durability: Durability::fsync(directory.data(id)),
+        durability: Durability::fsync(directory.data(NodeId(id))),
         link,
-        ..Settings::new(CLUSTER, NodeId(id), identity, members)
+        ..Settings::new(directory.id(), NodeId(id), identity, members)
     };
     node::start(settings).await.unwrap()
 }
@@ -66,12 +66,11 @@ async fn get(client: &Client, sequence: u64, key: &'static str) -> Bytes {
 }
 
 async fn a_node_comes_back_from_its_directory<A: Runnable>() {
-    let directory = TestDir::new(A::NAME);
-    let ca = ClusterCa::generate(CLUSTER).unwrap();
+    let directory = TestDir::formatted_separately(3);
+    let ca = directory.authority();
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
-        nodes.insert(id, start::<A>(&ca, &directory, id).await);
+        nodes.insert(id, start::<A>(&directory, id).await);
     }
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
@@ -92,7 +91,7 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
         put(&client, sequence, "second").await;
     }
 
-    let back = start::<A>(&ca, &directory, 2).await;
+    let back = start::<A>(&directory, 2).await;
     assert_eq!(back.boot().0, 2);
     nodes.insert(2, back);
     // With another node removed, everything from here on needs the restarted one.
@@ -126,12 +125,11 @@ async fn a_multipaxos_node_comes_back_from_its_directory() {
 /// what was committed.
 #[tokio::test]
 async fn transfers_survive_the_nodes_that_made_them() {
-    let directory = TestDir::new("transfers");
-    let ca = ClusterCa::generate(CLUSTER).unwrap();
+    let directory = TestDir::formatted_separately(3);
+    let ca = directory.authority();
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
-        nodes.insert(id, start::<TwoPhase>(&ca, &directory, id).await);
+        nodes.insert(id, start::<TwoPhase>(&directory, id).await);
     }
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
@@ -141,7 +139,7 @@ async fn transfers_survive_the_nodes_that_made_them() {
         transfer(&client, CLIENT, &mut sequence, 20).await;
         committed += 20;
         nodes.remove(&gone).unwrap().shutdown().await.unwrap();
-        nodes.insert(gone, start::<TwoPhase>(&ca, &directory, gone).await);
+        nodes.insert(gone, start::<TwoPhase>(&directory, gone).await);
     }
     let client = connect(introduce(nodes.values())).unwrap();
     for (node, each) in [(1, -2), (2, 1), (3, 1)] {
@@ -158,14 +156,13 @@ async fn transfers_survive_the_nodes_that_made_them() {
 /// attempt of the session.
 #[tokio::test]
 async fn a_session_makes_no_transfer_twice() {
-    let directory = TestDir::new("once");
-    let ca = ClusterCa::generate(CLUSTER).unwrap();
+    let directory = TestDir::formatted_separately(3);
+    let ca = directory.authority();
     let link = LinkControl::new(1);
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
         let link = (id == 1).then(|| link.clone());
-        let node = start_behind::<TwoPhase>(link, &ca, &directory, id).await;
+        let node = start_behind::<TwoPhase>(link, &directory, id).await;
         nodes.insert(id, node);
     }
     let identity = ca.issue(Role::Client).unwrap();
@@ -202,15 +199,19 @@ async fn a_session_makes_no_transfer_twice() {
 
 #[tokio::test]
 async fn a_directory_that_was_never_formatted_does_not_become_a_node() {
-    let directory = TestDir::new("unformatted");
-    let ca = ClusterCa::generate(CLUSTER).unwrap();
+    let directory = TestDir::new(1);
+    std::fs::remove_dir_all(directory.data(NodeId(1))).unwrap();
+    let ca = directory.authority();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let members = BTreeMap::from([(NodeId(1), ANYWHERE.into())]);
     let settings = Settings::<paxos::Paxos> {
-        durability: Durability::fsync(directory.data(1)),
-        ..Settings::new(CLUSTER, NodeId(1), identity, members)
+        durability: Durability::fsync(directory.data(NodeId(1))),
+        ..Settings::new(directory.id(), NodeId(1), identity, members)
     };
     let error = node::start(settings).await.unwrap_err();
     assert!(matches!(error, node::StartError::Log(_)), "{error}");
-    assert!(!directory.data(1).exists(), "a start leaves nothing behind");
+    assert!(
+        !directory.data(NodeId(1)).exists(),
+        "a start leaves nothing behind"
+    );
 }

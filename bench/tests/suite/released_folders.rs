@@ -6,7 +6,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, TestDir, ask, holdings, introduce, transfer, until};
+use crate::support::{ANYWHERE, ask, holdings, introduce, transfer, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, ClientId, Contract, NodeId, Wire,
@@ -23,9 +23,10 @@ use net_quic::{
     node::{self, Durability, RunningNode, Settings, StartError},
 };
 use std::{fs, io::Read as _, os::unix::fs::PermissionsExt as _, path::PathBuf};
+use tempfile::TempDir;
 
 /// One group's directory as the release left it.
-struct Group(TestDir);
+struct Group(TempDir);
 
 impl Group {
     /// Unpacks the files of one group. `tar` writes a header of 512 bytes before each file, and pads the file
@@ -34,7 +35,7 @@ impl Group {
         let packed = include_bytes!("released_folders/folders.tar.gz");
         let mut tar = Vec::new();
         GzDecoder::new(&packed[..]).read_to_end(&mut tar).unwrap();
-        let group = Self(TestDir::new(&format!("released-{name}")));
+        let group = Self(TempDir::new().unwrap());
         let text = |bytes: &[u8]| {
             let end = bytes.iter().position(|byte| *byte == 0 || *byte == b' ');
             String::from_utf8(bytes[..end.unwrap_or(bytes.len())].to_vec()).unwrap()
@@ -45,7 +46,7 @@ impl Group {
             let size = usize::from_str_radix(&text(&header[124..135]), 8).unwrap();
             let (path, is_file) = (text(&header[..100]), header[156] == b'0');
             if let Some(file) = path.strip_prefix(&format!("{name}/")).filter(|_| is_file) {
-                let file = group.0.0.join(file);
+                let file = group.0.path().join(file);
                 fs::create_dir_all(file.parent().unwrap()).unwrap();
                 fs::write(&file, &after[..size]).unwrap();
                 fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
@@ -56,13 +57,13 @@ impl Group {
     }
 
     fn data(&self, id: u16) -> PathBuf {
-        self.0.0.join(format!("data-{id}"))
+        self.0.path().join(format!("data-{id}"))
     }
 
     fn identity(&self, role: Role) -> Identity {
         let name = role.to_string().replace('/', "-");
-        let file = |kind| self.0.0.join(format!("{name}.{kind}"));
-        Identity::load(&file("pem"), &file("key"), &self.0.0.join("ca.pem")).unwrap()
+        let file = |kind| self.0.path().join(format!("{name}.{kind}"));
+        Identity::load(&file("pem"), &file("key"), &self.0.path().join("ca.pem")).unwrap()
     }
 
     async fn start<A: Runnable>(

@@ -5,7 +5,7 @@ use crate::{
     faulty_disk::{Failing, FaultyDisk},
     simulated::{fill, formatted, open, open_with, payload, recovered, segment},
     snapshots::{manifest, read, store, the_file},
-    support::{Reports, TestDir, WHO, contents, put, quiet, record},
+    support::{Reports, WHO, contents, put, quiet, record},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -16,6 +16,7 @@ use consensus_core::{
     },
 };
 use std::io;
+use tempfile::TempDir;
 
 const BLOCK: usize = 4096;
 
@@ -116,7 +117,7 @@ fn an_error_of_the_device_ends_the_log() {
 /// A backup tool or `cargo xtask wal` leaves pages in the cache that the log then writes past.
 #[test]
 fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
-    let directory = TestDir::new("direct");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
     let options = Options {

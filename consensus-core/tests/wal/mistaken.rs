@@ -6,7 +6,7 @@ use crate::{
         crashed, dir, fill, formatted, groups, open, open_with, payload, recovered, segment,
         stopped, try_open,
     },
-    support::{GROUP, Reports, TestDir, WHO, put, quiet},
+    support::{GROUP, Reports, WHO, put, quiet},
 };
 use consensus_core::{
     ClusterId, DiskId, Lsn, NodeId,
@@ -16,6 +16,7 @@ use consensus_core::{
     },
 };
 use std::{path::PathBuf, sync::Arc};
+use tempfile::TempDir;
 
 fn refused(disk: &FaultyDisk) -> OpenError {
     let before = (disk.names(), disk.bytes(&segment(1)));
@@ -59,7 +60,7 @@ pub(crate) fn small() -> Options {
 /// record. Nothing is cut, and an inspection reports the same.
 #[test]
 fn st_03_rot_in_the_middle_is_named_and_never_cut() {
-    let directory = TestDir::new("rot");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::{
     simulated::{dir, fill, formatted, open, payload},
-    support::{GROUP, Reports, TestDir, WHO, batch, contents, quiet},
+    support::{GROUP, Reports, WHO, batch, contents, quiet},
 };
 use consensus_core::{
     GroupId, Lsn,
@@ -12,6 +12,7 @@ use consensus_core::{
     },
 };
 use std::{fs::OpenOptions, ops::RangeInclusive, os::unix::fs::FileExt, sync::Arc};
+use tempfile::TempDir;
 
 fn assert_has(records: &GroupRecords, lsns: RangeInclusive<u64>) {
     let records: Vec<_> = records.iter().collect::<Result<_, _>>().unwrap();
@@ -49,7 +50,7 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
 
 #[test]
 fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
-    let (directory, reports) = (TestDir::new("read-back"), Reports::default());
+    let (directory, reports) = (TempDir::new().unwrap(), Reports::default());
     wal::format(directory.path(), WHO).unwrap();
     let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();
     fill(&mut opened, &reports, 1..=3);

@@ -2,7 +2,7 @@
 
 use crate::{
     snapshots::{chunks, manifest},
-    support::{GROUP, Reports, TestDir, WHO, batch, contents, eventually, put, quiet, record},
+    support::{GROUP, Reports, WHO, batch, contents, eventually, put, quiet, record},
 };
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, NodeId,
@@ -21,10 +21,11 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use tempfile::TempDir;
 
 #[test]
 fn an_acknowledged_record_is_there_after_a_restart() {
-    let directory = TestDir::new("restart");
+    let directory = TempDir::new().unwrap();
     let disk = format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
@@ -56,7 +57,7 @@ fn an_acknowledged_record_is_there_after_a_restart() {
 
 #[test]
 fn a_record_that_nobody_waits_for_becomes_durable_by_itself() {
-    let directory = TestDir::new("lazy");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
@@ -69,27 +70,20 @@ fn a_record_that_nobody_waits_for_becomes_durable_by_itself() {
 
 #[test]
 fn an_empty_directory_is_never_formatted_implicitly() {
-    let directory = TestDir::new("empty");
-    let open = || {
-        Wal::open(
-            directory.path(),
-            WHO,
-            Options::default(),
-            Reports::default(),
-        )
-    };
+    let directory = TempDir::new().unwrap();
+    let data = directory.path().join("data");
+    let open = || Wal::open(&data, WHO, Options::default(), Reports::default());
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
-    std::fs::create_dir(directory.path()).unwrap();
+    std::fs::create_dir(&data).unwrap();
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
 }
 
 /// Only the owner can read stored user data. An existing directory keeps its mode.
 #[test]
 fn directories_and_files_are_readable_only_by_their_owner() {
-    let directory = TestDir::new("private");
+    let directory = TempDir::new().unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    std::fs::create_dir(directory.path()).unwrap();
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
     let data = directory.path().join("node/data");
     format(&data, WHO).unwrap();
@@ -119,7 +113,7 @@ fn directories_and_files_are_readable_only_by_their_owner() {
 
 #[test]
 fn a_non_empty_directory_is_not_formatted() {
-    let directory = TestDir::new("twice");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let again = format(directory.path(), WHO);
     assert!(
@@ -131,7 +125,7 @@ fn a_non_empty_directory_is_not_formatted() {
 /// The disk is mounted as the data directory.
 #[test]
 fn a_new_ext4_disk_counts_as_empty() {
-    let directory = TestDir::new("lost-and-found");
+    let directory = TempDir::new().unwrap();
     std::fs::create_dir_all(directory.path().join("lost+found")).unwrap();
     format(directory.path(), WHO).unwrap();
     Wal::open(
@@ -145,7 +139,7 @@ fn a_new_ext4_disk_counts_as_empty() {
 
 #[test]
 fn a_log_is_open_once_at_a_time() {
-    let directory = TestDir::new("lock");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let open = || {
         Wal::open(
@@ -177,7 +171,7 @@ fn a_log_is_open_once_at_a_time() {
 /// space when the disk fills.
 #[test]
 fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
-    let directory = TestDir::new("hole");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let start = || {
         let opened = Wal::open(directory.path(), WHO, quiet(), Reports::default());
@@ -201,7 +195,7 @@ fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
 /// Release 0.1.0 opens a log only if its identity file has version 1, at byte 12.
 #[test]
 fn a_log_that_the_first_release_must_not_open_says_so_before_the_next_record() {
-    let directory = TestDir::new("downgrade");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
     let reports = Reports::default();
@@ -228,7 +222,7 @@ fn a_log_that_the_first_release_must_not_open_says_so_before_the_next_record() {
 /// A database may prepare a transaction before the log has a record of it.
 #[test]
 fn a_log_without_a_new_record_says_too_that_the_first_release_must_not_open_it() {
-    let directory = TestDir::new("downgrade-idle");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports).unwrap();
@@ -239,7 +233,7 @@ fn a_log_without_a_new_record_says_too_that_the_first_release_must_not_open_it()
 
 #[test]
 fn another_node_does_not_open_the_log() {
-    let directory = TestDir::new("foreign");
+    let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let other = Identity {
         node: NodeId(4),
@@ -260,7 +254,7 @@ fn another_node_does_not_open_the_log() {
 /// A restore reads the file once for each node. A scheduled backup may replace it meanwhile.
 #[test]
 fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
-    let directory = TestDir::new("replaced");
+    let directory = TempDir::new().unwrap();
     let store =
         SnapshotStore::open(Arc::new(RealFileSystem), directory.path(), WHO.cluster).unwrap();
     let keep = |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
@@ -288,8 +282,7 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
 /// A host keeps the disks of all nodes that it has ever met.
 #[test]
 fn the_founding_file_has_room_for_every_node() {
-    let directory = TestDir::new("met");
-    std::fs::create_dir(directory.path()).unwrap();
+    let directory = TempDir::new().unwrap();
     let mut founding = Founding::default();
     let nodes = (1..=u16::MAX).map(NodeId);
     founding.disks = nodes
@@ -317,7 +310,7 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
         std::fs::rename(copy, data).unwrap();
     };
     let accidents: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
-    let directory = TestDir::new("displaced");
+    let directory = TempDir::new().unwrap();
     let options = Options {
         segment_bytes: 64 << 10,
         ..Options::default()

@@ -1,9 +1,6 @@
 //! Tests of snapshot files: crashes, damage and removal.
 
-use crate::{
-    faulty_disk::FaultyDisk,
-    support::{TestDir, WHO},
-};
+use crate::{faulty_disk::FaultyDisk, support::WHO};
 use bytes::Bytes;
 use consensus_core::{
     Epoch, Index,
@@ -18,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use tempfile::TempDir;
 
 fn dir() -> &'static Path {
     Path::new("/log/snapshots")
@@ -342,7 +340,7 @@ fn another_clusters_snapshot_is_refused() {
 
 #[test]
 fn real_files_keep_a_snapshot_too() {
-    let directory = TestDir::new("snapshots");
+    let directory = TempDir::new().unwrap();
     let dir = directory.path().join("snapshots");
     let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, WHO.cluster).unwrap();
     let large: Vec<Bytes> = (0..30u8).map(|i| vec![i; 400 << 10].into()).collect();

@@ -7,12 +7,15 @@ use consensus_core::{
     Index, NodeId, StateMachine, runtime::Placement, service::replicated_log::Limits,
 };
 use futures_util::FutureExt as _;
-use net_quic::{ClusterDir, node::ReplicaNode, processes::free_addresses, testing::TestCluster};
+use net_quic::{
+    ClusterDir,
+    node::ReplicaNode,
+    testing::{TestCluster, TestDir},
+};
 use raft::Raft;
 use std::{
     fs, iter,
-    net::{SocketAddr, UdpSocket},
-    path::{Path, PathBuf},
+    net::UdpSocket,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -52,48 +55,25 @@ impl StateMachine for Count {
     }
 }
 
-/// One node and its directory.
-struct Alone {
-    dir: PathBuf,
-    cluster: ClusterDir,
-    address: SocketAddr,
-}
-
-impl Drop for Alone {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.dir);
-    }
-}
-
-impl Alone {
-    fn new(name: &str) -> Self {
-        let dir = format!("applications-{name}-{}", std::process::id());
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-        let address = free_addresses(1)[0];
-        let cluster = ClusterDir::open_or_create(&dir, &[address]).unwrap();
-        Self {
-            dir,
-            cluster,
-            address,
-        }
-    }
-
-    async fn start(
-        &self,
-        placement: Placement,
-        limits: Limits,
-        freeze: impl Fn(u8) -> Frozen + Send + Sync + 'static,
-    ) -> ReplicaNode<Raft> {
-        until("the port is free", || UdpSocket::bind(self.address).is_ok()).await;
-        let mut settings = self.cluster.settings::<Raft>(NodeId(1)).unwrap();
-        settings.runtime.placement = placement;
-        let machine = Count {
-            count: 0,
-            freeze: Arc::new(freeze),
-        };
-        let started = self.cluster.start_with(settings, limits, machine);
-        started.await.unwrap()
-    }
+/// Starts the only node of a cluster.
+async fn start(
+    cluster: &TestDir,
+    placement: Placement,
+    limits: Limits,
+    freeze: impl Fn(u8) -> Frozen + Send + Sync + 'static,
+) -> ReplicaNode<Raft> {
+    until("the port is free", || {
+        UdpSocket::bind(cluster.address(NodeId(1))).is_ok()
+    })
+    .await;
+    let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
+    settings.runtime.placement = placement;
+    let machine = Count {
+        count: 0,
+        freeze: Arc::new(freeze),
+    };
+    let started = cluster.start_with(settings, limits, machine);
+    started.await.unwrap()
 }
 
 /// A snapshot after each command.
@@ -108,16 +88,16 @@ fn often() -> Limits {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_snapshots_panic_goes_on_without_them() {
     for placement in [Placement::Apart, Placement::Together] {
-        let alone = Alone::new(&format!("panics-{placement:?}"));
+        let cluster = TestDir::new(1);
         let freeze = |_| -> Frozen { panic!("as the test wants it") };
-        let node = alone.start(placement, often(), freeze).await;
-        let client = alone.cluster.client().unwrap();
+        let node = start(&cluster, placement, often(), freeze).await;
+        let client = cluster.client().unwrap();
         let mut session = client.session(PATIENCE).await.unwrap();
         for count in 1..=3 {
             assert_eq!(session.call("count").await.unwrap()[..], [count]);
             until("it says so", || node.snapshots().not_kept >= count.into()).await;
         }
-        let backup = node.backup(&alone.dir.join("backup")).await;
+        let backup = node.backup(&cluster.scratch("backup")).await;
         let why = backup.unwrap_err().to_string();
         assert!(why.contains("snapshot panicked"), "{why}");
         assert_eq!(session.call("count").await.unwrap()[..], [4]);
@@ -155,13 +135,13 @@ impl StateMachine for Waits {
 #[test]
 fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_threads() {
     for threads in [1, 2] {
-        let alone = Alone::new(&format!("waits-{threads}"));
+        let cluster = TestDir::new(1);
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime.worker_threads(threads).enable_all().build();
         runtime.unwrap().block_on(async {
             let machine = Waits { in_place: true };
-            let node = alone.cluster.start::<Raft, _>(NodeId(1), machine).await;
-            let client = alone.cluster.client().unwrap();
+            let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
+            let client = cluster.client().unwrap();
             let mut session = client.session(PATIENCE).await.unwrap();
             assert_eq!(session.call("wait").await.unwrap(), "waited");
             node.unwrap().shutdown().await.unwrap();
@@ -171,10 +151,10 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_that_holds_up_a_thread_of_tokio_is_told_the_way_out() {
-    let alone = Alone::new("holds-up");
+    let cluster = TestDir::new(1);
     let machine = Waits { in_place: false };
-    let node = alone.cluster.start::<Raft, _>(NodeId(1), machine).await;
-    let client = alone.cluster.client().unwrap();
+    let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
+    let client = cluster.client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     let asked = tokio::spawn(async move { session.call("wait").await });
     let why = node.unwrap().wait().await.unwrap_err().to_string();
@@ -216,16 +196,16 @@ async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
 /// A rolling upgrade must not proceed to the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() {
-    let alone = Alone::new("unready");
+    let cluster = TestDir::new(1);
     let empty = |_| -> Frozen { Box::new(iter::empty()) };
-    let node = alone.start(Placement::Apart, often(), empty).await;
-    let client = alone.cluster.client().unwrap();
+    let node = start(&cluster, Placement::Apart, often(), empty).await;
+    let client = cluster.client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     until("it has a snapshot", || node.snapshots().kept > 0).await;
     node.shutdown().await.unwrap();
 
-    let mut node = alone.start(Placement::Apart, often(), empty).await;
+    let mut node = start(&cluster, Placement::Apart, often(), empty).await;
     assert_eq!(node.wait_until_ready().await, None);
     let why = node.wait().await.unwrap_err().to_string();
     assert!(why.contains("cannot be restored"), "{why}");
@@ -245,7 +225,7 @@ fn endless(begun: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
 /// Otherwise it would still be written while the node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_is_being_written_ends_with_its_node() {
-    let alone = Alone::new("endless");
+    let cluster = TestDir::new(1);
     let (begun, mut begins) = unbounded_channel();
     let (release, released) = mpsc::channel();
     let chunks = std::sync::Mutex::new(Some(endless(begun, released)));
@@ -253,15 +233,15 @@ async fn a_snapshot_that_is_being_written_ends_with_its_node() {
         let chunks = chunks.lock().unwrap().take();
         chunks.unwrap_or_else(|| Box::new(iter::empty()))
     };
-    let node = alone.start(Placement::Apart, often(), freeze).await;
-    let client = alone.cluster.client().unwrap();
+    let node = start(&cluster, Placement::Apart, often(), freeze).await;
+    let client = cluster.client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     begins.recv().await.unwrap();
     node.shutdown().await.unwrap();
     while begins.try_recv().is_ok() {}
     assert_eq!(begins.try_recv(), Err(TryRecvError::Disconnected));
-    let snapshots = alone.cluster.data(NodeId(1)).join("snapshots");
+    let snapshots = cluster.data(NodeId(1)).join("snapshots");
     assert_eq!(fs::read_dir(snapshots).unwrap().count(), 0);
     drop(release);
 }
@@ -269,19 +249,19 @@ async fn a_snapshot_that_is_being_written_ends_with_its_node() {
 /// When the log is replayed, sessions must not expire earlier than they originally did.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
-    let alone = Alone::new("sessions");
+    let cluster = TestDir::new(1);
     let start = async |limits| {
         let freeze = |count| -> Frozen { Box::new(iter::once(vec![count].into())) };
-        alone.start(Placement::Apart, limits, freeze).await
+        start(&cluster, Placement::Apart, limits, freeze).await
     };
     let node = start(Limits::default()).await;
-    let client = alone.cluster.client().unwrap();
+    let client = cluster.client().unwrap();
     let mut sessions = Vec::new();
     for _ in 0..3 {
         sessions.push(client.session(PATIENCE).await.unwrap());
     }
     assert_eq!(sessions[0].call("count").await.unwrap()[..], [1]);
-    let kept = alone.cluster.data(NodeId(1)).join("sessions");
+    let kept = cluster.data(NodeId(1)).join("sessions");
     until("the limit is kept", || kept.exists()).await;
     node.shutdown().await.unwrap();
 
@@ -297,11 +277,9 @@ async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_never_ticks_is_refused() {
-    let alone = Alone::new("clock");
+    let cluster = TestDir::new(1);
     let freeze = |_| -> Frozen { Box::new(iter::empty()) };
-    let node = alone
-        .start(Placement::Apart, Limits::default(), freeze)
-        .await;
+    let node = start(&cluster, Placement::Apart, Limits::default(), freeze).await;
     let refused = node.keep_time(Duration::ZERO, |_| Bytes::new());
     let why = refused.unwrap_err().to_string();
     assert!(why.contains("keep_time"), "{why}");

@@ -132,7 +132,7 @@ async fn periodic_comparisons_find_a_divergence_without_an_operator() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_group_of_a_host_is_compared_on_its_own() {
-    let mut all = Hosts::start("checksums").await;
+    let mut all = Hosts::start().await;
     let mut states = NODES.map(|_| Store::default());
     for (host, state) in (1..).zip(&states) {
         let settings = ReplicaSettings::new(GroupId(7), NODES);

@@ -7,41 +7,31 @@ use consensus_core::{
     Index, NodeId, StateMachine, runtime::Runnable, service::Answer, service::replicated_log,
 };
 use net_quic::{
-    ClusterCa, ClusterDir, HostAddress, Role, node::Settings, processes::free_addresses,
-    testing::TestCluster,
+    ClusterCa, ClusterDir, HostAddress, Role,
+    node::Settings,
+    processes::free_addresses,
+    testing::{TestCluster, TestDir},
 };
 use raft::Raft;
 use std::{
     fs, iter,
     net::SocketAddr,
     os::unix::fs::symlink,
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, SystemTime},
 };
+use tempfile::TempDir;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-struct TestDirectory(PathBuf);
-
-impl TestDirectory {
-    fn new(name: &str) -> Self {
-        let dir = format!("cluster-dir-{name}-{}", std::process::id());
-        Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir))
-    }
-
-    /// Reissues the certificates of some roles.
-    fn renew(&self, names: &[&str], valid: Duration) {
-        let authority = ClusterCa::load(&self.0).unwrap();
-        for name in names {
-            let file = |ending: &str| self.0.join(format!("{name}.{ending}"));
-            authority.renew(&file("pem"), &file("key"), valid).unwrap();
-        }
-    }
-}
-
-impl Drop for TestDirectory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+/// Reissues the certificates of some roles.
+fn renew(cluster: &TestDir, names: &[&str], valid: Duration) {
+    for name in names {
+        let file = |ending: &str| cluster.path().join(format!("{name}.{ending}"));
+        cluster
+            .authority()
+            .renew(&file("pem"), &file("key"), valid)
+            .unwrap();
     }
 }
 
@@ -77,15 +67,14 @@ impl StateMachine for Count {
 
 #[test]
 fn one_call_renews_all_certificates_in_a_directory() {
-    let directory = TestDirectory::new("all");
-    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(2)).unwrap();
+    let cluster = TestDir::new(2);
     let names = ["client", "node-1", "node-2", "operator"];
-    directory.renew(&names, DAY);
+    renew(&cluster, &names, DAY);
     let renewed = cluster.renew().unwrap();
     let roles: Vec<_> = renewed.iter().map(|name| name.role).collect();
     let nodes = [1, 2].map(|id| Role::Node(NodeId(id)));
     assert_eq!(roles, [Role::Client, nodes[0], nodes[1], Role::Operator]);
-    fs::remove_file(directory.0.join("ca.key")).unwrap();
+    fs::remove_file(cluster.path().join("ca.key")).unwrap();
     for role in roles {
         let identity = cluster.identity(role).unwrap();
         assert!(identity.name().not_after > SystemTime::now() + 80 * DAY);
@@ -96,20 +85,20 @@ fn one_call_renews_all_certificates_in_a_directory() {
 /// Like a directory from `tempfile::tempdir`, or the mount point of an unmounted disk.
 #[test]
 fn an_existing_empty_directory_is_rejected_and_stays_empty() {
-    let directory = TestDirectory::new("empty");
-    fs::create_dir(&directory.0).unwrap();
+    let directory = TempDir::new().unwrap();
+
     let open = |dir: &Path| ClusterDir::open_or_create(dir, &free_addresses(1));
-    let why = open(&directory.0).unwrap_err().to_string();
+    let why = open(directory.path()).unwrap_err().to_string();
     assert!(why.contains("mount the disk"), "{why}");
     // A new file system has this directory.
-    fs::create_dir(directory.0.join("lost+found")).unwrap();
-    let why = open(&directory.0).unwrap_err().to_string();
+    fs::create_dir(directory.path().join("lost+found")).unwrap();
+    let why = open(directory.path()).unwrap_err().to_string();
     assert!(
         why.contains("name a directory that does not exist"),
         "{why}"
     );
-    assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
-    open(&directory.0.join("cluster")).unwrap();
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    open(&directory.path().join("cluster")).unwrap();
 }
 
 #[tokio::test]
@@ -159,9 +148,8 @@ async fn a_node_of_a_cluster_for_a_test_restarts_from_a_snapshot() {
 
 #[test]
 fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
-    let directory = TestDirectory::new("stray");
-    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(1)).unwrap();
-    let file = |name: &str| directory.0.join(name);
+    let cluster = TestDir::new(1);
+    let file = |name: &str| cluster.path().join(name);
     // macOS leaves such files behind.
     for name in ["._client.pem", "._client.key"] {
         fs::write(file(name), b"\x00\x05\x16\x07\x00\x02").unwrap();
@@ -175,7 +163,7 @@ fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
     let [saved, used] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
     assert_eq!(saved, used);
 
-    directory.renew(&["node-1", "operator"], DAY);
+    renew(&cluster, &["node-1", "operator"], DAY);
     fs::write(file("client.pem"), "").unwrap();
     let error = cluster.renew().unwrap_err().to_string();
     assert!(error.contains("client.pem"), "{error}");
@@ -189,10 +177,9 @@ fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
 /// A node that ran without the list would accept leaked keys.
 #[test]
 fn a_list_on_a_disk_that_is_not_mounted_is_missed() {
-    let directory = TestDirectory::new("unmounted");
-    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(1)).unwrap();
+    let cluster = TestDir::new(1);
     cluster.identity(Role::Client).unwrap();
-    symlink("unmounted/revoked.pem", directory.0.join("revoked.pem")).unwrap();
+    symlink("unmounted/revoked.pem", cluster.path().join("revoked.pem")).unwrap();
     let error = cluster.identity(Role::Client).unwrap_err().to_string();
     assert!(
         error.contains("revoked.pem") && error.contains("mount its disk"),
@@ -203,17 +190,16 @@ fn a_list_on_a_disk_that_is_not_mounted_is_missed() {
 /// A renewed certificate would be rejected until all nodes trust the new CA.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_day() {
-    let directory = TestDirectory::new("exchanged");
-    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(1)).unwrap();
-    let old = ClusterCa::load(&directory.0).unwrap();
+    let cluster = TestDir::new(1);
+    let old = ClusterCa::load(cluster.path()).unwrap();
     let started = cluster.start::<Raft, _>(NodeId(1), Count::default());
     let _one = started.await.unwrap();
     let renew = |valid| {
-        let file = |ending: &str| directory.0.join(format!("operator.{ending}"));
+        let file = |ending: &str| cluster.path().join(format!("operator.{ending}"));
         old.renew(&file("pem"), &file("key"), valid).unwrap();
     };
     renew(20 * DAY);
-    ClusterCa::replace(&directory.0).unwrap();
+    ClusterCa::replace(cluster.path()).unwrap();
     let operator = cluster.operator().unwrap();
     operator.inspect(NodeId(1), PATIENCE).await.unwrap();
     let is_of_old = || old.has_issued(&cluster.identity(Role::Operator).unwrap().chain()[0]);
@@ -225,13 +211,12 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
 /// Node 1 has custom settings, node 2 is a host, and an operator queries both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
-    let directory = TestDirectory::new("outlive");
-    let cluster = ClusterDir::open_or_create(&directory.0, &free_addresses(2)).unwrap();
+    let cluster = TestDir::new(2);
     let valid = Duration::from_secs(8);
-    directory.renew(&["node-1", "node-2", "operator"], valid);
+    renew(&cluster, &["node-1", "node-2", "operator"], valid);
     let ended = SystemTime::now() + valid + Duration::from_secs(1);
     // Hide the CA's key, so that the certificates are not renewed before the start.
-    let (key, away) = (directory.0.join("ca.key"), directory.0.join("away"));
+    let (key, away) = (cluster.path().join("ca.key"), cluster.path().join("away"));
     fs::rename(&key, &away).unwrap();
     let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
     let one = cluster.start_with(settings, cluster.log_limits(), Count::default());
@@ -252,10 +237,9 @@ async fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificate
 /// The directory is as `cargo xtask certs DIR --replace operator` leaves it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_rejects_a_key_that_its_directory_revokes() {
-    let directory = TestDirectory::new("revoked");
-    let addresses = free_addresses(1);
-    let cluster = ClusterDir::open_or_create(&directory.0, &addresses).unwrap();
-    let file = |name: &str| directory.0.join(name);
+    let cluster = TestDir::new(1);
+    let addresses = [cluster.address(NodeId(1))];
+    let file = |name: &str| cluster.path().join(name);
     fs::create_dir(file("stolen")).unwrap();
     for name in ["ca.pem", "operator.pem", "operator.key"] {
         fs::copy(file(name), file("stolen").join(name)).unwrap();
@@ -273,7 +257,7 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     inspect(&thief).await.unwrap();
     one.shutdown().await.unwrap();
 
-    let authority = ClusterCa::load(&directory.0).unwrap();
+    let authority = ClusterCa::load(cluster.path()).unwrap();
     let old = cluster.identity(Role::Operator).unwrap();
     let list = authority.revoke(&[&old.chain()[0]]).unwrap();
     let list = pem::encode(&pem::Pem::new("X509 CRL", list.to_vec()));
@@ -295,9 +279,9 @@ fn settings_at<A: Runnable>(cluster: &ClusterDir, node: NodeId, at: SocketAddr) 
 /// For clusters of which only the host names are known when the directory is created.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_told_each_others_hosts_after_the_start_and_any_of_them_answers_reads() {
-    let directory = TestDirectory::new("hosts");
+    let directory = TempDir::new().unwrap();
     let unknown = ["0.0.0.0:0".parse().unwrap(); 2];
-    let cluster = ClusterDir::open_or_create(&directory.0, &unknown).unwrap();
+    let cluster = ClusterDir::open_or_create(&directory.path().join("cluster"), &unknown).unwrap();
     let hosts: Vec<(NodeId, HostAddress)> = (1..)
         .map(NodeId)
         .zip(free_addresses(2))

@@ -8,42 +8,24 @@ use crate::{
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use multipaxos::MultiPaxos;
 use net_quic::{
-    ClusterDir, Counter, Role,
+    Counter, Role,
     node::{self, LogProtocol, ReplicaNode, ReplicaSettings},
-    processes::free_addresses,
+    testing::TestDir,
 };
 use raft::Raft;
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 /// Three nodes of a `ClusterDir`.
 struct Nodes<A: LogProtocol> {
-    dir: PathBuf,
-    cluster: ClusterDir,
     running: BTreeMap<u16, ReplicaNode<A>>,
-}
-
-impl<A: LogProtocol> Drop for Nodes<A> {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.dir);
-    }
+    cluster: TestDir,
 }
 
 impl<A: LogProtocol> Nodes<A> {
-    fn new(name: &str) -> Self {
-        let dir = format!("{name}-{}-{}", A::NAME, std::process::id());
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-        let _ = fs::remove_dir_all(&dir);
-        let cluster = ClusterDir::open_or_create(&dir, &free_addresses(3)).unwrap();
-        let running = BTreeMap::new();
+    fn new() -> Self {
         Self {
-            dir,
-            cluster,
-            running,
+            running: BTreeMap::new(),
+            cluster: TestDir::new(3),
         }
     }
 
@@ -102,7 +84,7 @@ async fn leases_change_in_two_rounds<A: LogProtocol>(
     transitional: A::Options,
     on: A::Options,
 ) {
-    let mut nodes = Nodes::<A>::new("leases");
+    let mut nodes = Nodes::<A>::new();
     for (id, options) in [(1, &on), (2, &Default::default()), (3, &Default::default())] {
         nodes.restart(id, options).await;
     }
@@ -140,7 +122,7 @@ async fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_quorum_sizes_are_named_on_both_sides() {
-    let mut nodes = Nodes::<MultiPaxos>::new("quorums");
+    let mut nodes = Nodes::<MultiPaxos>::new();
     let flexible = multipaxos::Options {
         phase1: Some(3),
         phase2: Some(1),
@@ -159,7 +141,7 @@ async fn other_quorum_sizes_are_named_on_both_sides() {
 /// Initial members on a host do not ask each other for the limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
-    let mut hosts = Hosts::start("other-limit").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
     let settings = || ReplicaSettings::new(GroupId(2), FOUNDERS);
     for id in [1, 2] {
@@ -190,14 +172,8 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks() {
-    let mut nodes = Nodes::<Raft>::new("reformatted");
-    let settings = nodes.cluster.settings::<Raft>(NodeId(1)).unwrap();
-    let mut disks = BTreeMap::new();
-    for id in FOUNDERS {
-        let data = nodes.cluster.data(id);
-        fs::remove_dir_all(&data).unwrap();
-        disks.insert(id, node::init(&data, settings.cluster, id).unwrap());
-    }
+    let mut nodes = Nodes::<Raft>::new();
+    let disks = FOUNDERS.map(|id| (id, nodes.cluster.format(id))).into();
     for id in [1, 2] {
         nodes.restart(id, &Default::default()).await;
     }

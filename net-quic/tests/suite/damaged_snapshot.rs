@@ -3,18 +3,15 @@
 
 use crate::cluster::{Everything, PATIENCE, until};
 use consensus_core::{NodeId, service::replicated_log::Limits};
-use net_quic::{ClusterDir, processes::free_addresses};
+use net_quic::{processes::free_addresses, testing::TestDir};
 use raft::Raft;
-use std::{fs, path::Path};
+use std::fs;
 
 /// The leader's log starts after the snapshot, so it has no other way to catch the node up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
-    let dir = format!("damaged-snapshot-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(2);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses[..1]).unwrap();
+    let cluster = TestDir::new(1);
+    let address = free_addresses(1)[0];
     let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
     settings.protocol.keep_bytes = 0;
     let limits = Limits {
@@ -35,10 +32,9 @@ async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
         bytes[middle] ^= 1;
         fs::write(&file, bytes).unwrap();
     }
-    let joined = cluster.join::<Raft, _>(NodeId(2), addresses[1], Everything::default(), PATIENCE);
+    let joined = cluster.join::<Raft, _>(NodeId(2), address, Everything::default(), PATIENCE);
     let joined = joined.await.unwrap();
     assert_eq!(joined.snapshots().received, 1);
     assert!(leader.snapshots().kept > 1, "another has taken its place");
     drop((leader, joined));
-    let _ = fs::remove_dir_all(&dir);
 }

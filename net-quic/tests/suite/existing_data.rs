@@ -15,12 +15,12 @@ use raft::Raft;
 use std::{
     collections::BTreeSet,
     fs, iter,
-    path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering::SeqCst},
     },
 };
+use tempfile::TempDir;
 
 /// The size of the set before the cluster exists.
 const OLD: u32 = 1_000;
@@ -64,24 +64,6 @@ impl StateMachine for Numbers {
     }
 }
 
-struct TestDirectory(PathBuf);
-
-impl TestDirectory {
-    fn new(name: &str) -> Self {
-        let name = format!("existing-{name}-{}", std::process::id());
-        let directory = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&directory.0);
-        fs::create_dir_all(&directory.0).unwrap();
-        directory
-    }
-}
-
-impl Drop for TestDirectory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// Starts the initial members with empty states, and waits until each has the numbers below `end`.
 async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNode<A>> {
     let (mut nodes, mut states) = (Vec::new(), Vec::new());
@@ -98,13 +80,13 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
 }
 
 async fn is_kept_by<A: LogProtocol>() {
-    let directory = TestDirectory::new(A::NAME);
-    let dir = directory.0.join("cluster");
+    let directory = TempDir::new().unwrap();
+    let dir = directory.path().join("cluster");
     let found = || recovery::found_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
     let cluster = found().unwrap();
     let again = found();
     assert!(matches!(again, Err(RecoveryError::Exists(_))), "{again:?}");
-    let left = fs::read_dir(&directory.0).unwrap().count();
+    let left = fs::read_dir(directory.path()).unwrap().count();
     assert_eq!(left, 1, "only the cluster is left");
 
     let mut nodes = start::<A>(&cluster, OLD).await;
@@ -169,8 +151,8 @@ impl StateMachine for OnDisk {
 /// It would lack acknowledged commands until the log had been replayed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
-    let directory = TestDirectory::new("disk");
-    let (dir, addresses) = (directory.0.join("cluster"), free_addresses(1));
+    let directory = TempDir::new().unwrap();
+    let (dir, addresses) = (directory.path().join("cluster"), free_addresses(1));
     let cluster = recovery::found_with::<Raft, _>(OnDisk::default(), &dir, &addresses).unwrap();
     let state = OnDisk::default();
     for _ in 0..2 {
@@ -185,8 +167,8 @@ async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
 /// The new group would skip its first commands.
 #[test]
 fn a_state_that_has_applied_another_log_founds_no_cluster() {
-    let directory = TestDirectory::new("used");
-    let dir = directory.0.join("cluster");
+    let directory = TempDir::new().unwrap();
+    let dir = directory.path().join("cluster");
     let used = OnDisk::default();
     used.applied.store(7, SeqCst);
     let refused = recovery::found_with::<Raft, _>(used, &dir, &free_addresses(1));
@@ -195,15 +177,18 @@ fn a_state_that_has_applied_another_log_founds_no_cluster() {
         why.contains("entry 7") && why.contains("`restore`"),
         "{why}"
     );
-    assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
 /// Otherwise the nodes would acknowledge commands up to the old state's index without applying
 /// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_used_state_is_refused_beside_a_blank_or_a_restored_log() {
-    let directory = TestDirectory::new("foreign");
-    let (blank, restored) = (directory.0.join("blank"), directory.0.join("restored"));
+    let directory = TempDir::new().unwrap();
+    let (blank, restored) = (
+        directory.path().join("blank"),
+        directory.path().join("restored"),
+    );
     let clusters = [
         ClusterDir::open_or_create(&blank, &free_addresses(1)).unwrap(),
         recovery::found_with::<Raft, _>(OnDisk::default(), &restored, &free_addresses(1)).unwrap(),

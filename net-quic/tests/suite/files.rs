@@ -4,34 +4,15 @@
 use crate::cluster::{CLUSTER, authority, config, node};
 use consensus_core::NodeId;
 use net_quic::{ClusterCa, Endpoint, Identity, NetError, Role};
-use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
-
-/// A per-test directory, removed on drop.
-struct TestDirectory(PathBuf);
-
-impl TestDirectory {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("net-quic-{name}-{}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-    fn file(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
-
-impl Drop for TestDirectory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
+use std::{fs, os::unix::fs::PermissionsExt};
+use tempfile::TempDir;
 
 #[tokio::test]
 async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
-    let directory = TestDirectory::new("authority");
+    let directory = TempDir::new().unwrap();
     let ca = authority();
-    ca.save(&directory.0).unwrap();
-    let again = ClusterCa::load(&directory.0).unwrap();
+    ca.save(directory.path()).unwrap();
+    let again = ClusterCa::load(directory.path()).unwrap();
     let mut one = node(&ca, 1, 1);
     let mut two = node(&again, 2, 1);
     crate::cluster::introduce(&[&one, &two]);
@@ -42,17 +23,20 @@ async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
 
 #[test]
 fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
-    let directory = TestDirectory::new("identity");
+    let directory = TempDir::new().unwrap();
     let ca = authority();
-    ca.save(&directory.0).unwrap();
+    ca.save(directory.path()).unwrap();
     let identity = ca.issue(Role::Node(NodeId(3))).unwrap();
-    let (pem, key) = (directory.file("node-3.pem"), directory.file("node-3.key"));
+    let (pem, key) = (
+        directory.path().join("node-3.pem"),
+        directory.path().join("node-3.key"),
+    );
     identity.save(&pem, &key).unwrap();
     assert_eq!(
         fs::metadata(&key).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    let read = Identity::load(&pem, &key, &directory.file("ca.pem")).unwrap();
+    let read = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap();
     assert_eq!(
         (read.name().cluster, read.name().role),
         (CLUSTER, Role::Node(NodeId(3)))
@@ -60,7 +44,7 @@ fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
     assert_eq!(read.key(), identity.key());
 
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
-    let error = Identity::load(&pem, &key, &directory.file("ca.pem")).unwrap_err();
+    let error = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap_err();
     assert!(
         matches!(error, NetError::KeyExposed { mode: 0o640, .. }),
         "{error}"
@@ -70,13 +54,16 @@ fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
 
 #[test]
 fn an_error_names_the_file() {
-    let directory = TestDirectory::new("errors");
-    authority().save(&directory.0).unwrap();
-    let (ca, key) = (directory.file("ca.pem"), directory.file("ca.key"));
-    let missing = directory.file("missing.pem");
+    let directory = TempDir::new().unwrap();
+    authority().save(directory.path()).unwrap();
+    let (ca, key) = (
+        directory.path().join("ca.pem"),
+        directory.path().join("ca.key"),
+    );
+    let missing = directory.path().join("missing.pem");
     let error = Identity::load(&missing, &key, &ca).unwrap_err();
     assert!(error.to_string().contains("missing.pem"), "{error}");
-    let junk = directory.file("junk.pem");
+    let junk = directory.path().join("junk.pem");
     fs::write(&junk, "not a certificate").unwrap();
     let error = Identity::load(&junk, &key, &ca).unwrap_err();
     assert!(error.to_string().contains("junk.pem"), "{error}");

@@ -6,9 +6,8 @@ use consensus_core::{
     NodeId,
     kv::{put, store::KeyValue},
 };
-use net_quic::{ClusterDir, node::ReplicaNode, processes::free_addresses};
+use net_quic::{ClusterDir, node::ReplicaNode, testing::TestDir};
 use raft::Raft;
-use std::{fs, path::Path};
 
 async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
     let mut settings = cluster.settings(NodeId(node)).unwrap();
@@ -20,10 +19,7 @@ async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
 /// The follower is needed for a quorum, so the leader sends it batches of the maximum size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_needed_follower_catches_up_by_short_messages() {
-    let dir = format!("frames-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(3)).unwrap();
+    let cluster = TestDir::new(3);
     let (one, two) = (start(&cluster, 1).await, start(&cluster, 2).await);
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     // Two full appends.
@@ -34,5 +30,4 @@ async fn a_needed_follower_catches_up_by_short_messages() {
     let three = start(&cluster, 3).await;
     session.call(put(b"key", b"last")).await.unwrap();
     drop((one, three));
-    let _ = fs::remove_dir_all(&dir);
 }

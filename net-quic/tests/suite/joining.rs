@@ -13,13 +13,13 @@ use net_quic::{
     cluster_dir::JoinError,
     node::{self, ReplicaNode, StartError},
     processes::free_addresses,
+    testing::TestDir,
 };
 use raft::Raft;
 use std::{
     fs,
     net::{SocketAddr, UdpSocket},
     os::unix::fs::symlink,
-    path::Path,
     time::Duration,
 };
 
@@ -41,10 +41,7 @@ async fn found(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
-    let dir = format!("joining-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(3)).unwrap();
+    let cluster = TestDir::new(3);
     let address = free_addresses(1)[0];
     let join = || {
         let (machine, timeout) = (Everything::default(), Duration::from_secs(2));
@@ -79,7 +76,6 @@ async fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() 
         "it goes on over the next connection"
     );
     drop((founders, four));
-    let _ = fs::remove_dir_all(&dir);
 }
 
 async fn stop(node: ReplicaNode<Raft>) {
@@ -90,12 +86,8 @@ async fn stop(node: ReplicaNode<Raft>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
-    let dir = format!("replaced-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(3);
-    let founders = &addresses[..1];
-    let cluster = ClusterDir::open_or_create(&dir.join("nodes"), founders).unwrap();
+    let cluster = TestDir::new(1);
+    let addresses = [vec![cluster.address(NodeId(1))], free_addresses(2)].concat();
     let join = |id| {
         let (machine, address) = (Everything::default(), addresses[usize::from(id) - 1]);
         cluster.join::<Raft, _>(NodeId(id), address, machine, PATIENCE)
@@ -113,27 +105,24 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     assert!(three.group().unwrap().is_voter(NodeId(3)));
 
     // A machine that runs no node.
-    let clients = dir.join("clients");
+    let clients = cluster.scratch("clients");
     fs::create_dir(&clients).unwrap();
     for file in ["ca.pem", "client.pem", "client.key"] {
-        fs::copy(dir.join("nodes").join(file), clients.join(file)).unwrap();
+        fs::copy(cluster.path().join(file), clients.join(file)).unwrap();
     }
-    let cluster = ClusterDir::open_or_create(&clients, founders).unwrap();
+    let cluster = ClusterDir::open_or_create(&clients, &addresses[..1]).unwrap();
     let cluster = cluster.with_contacts([(NodeId(2), addresses[1])]);
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     session.call("second").await.unwrap();
     drop((two, three));
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// Otherwise clients on other machines would dial its old address when it leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_group_names_the_new_address_of_a_member_that_has_moved() {
-    let dir = format!("moved-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(4);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses[..1]).unwrap();
+    let cluster = TestDir::new(1);
+    let addresses = [vec![cluster.address(NodeId(1))], free_addresses(3)].concat();
+    let dir = cluster.path();
     let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
     let one = one.await.unwrap();
     let two = NodeId(2);
@@ -158,16 +147,13 @@ async fn the_group_names_the_new_address_of_a_member_that_has_moved() {
     let running = join(addresses[3]).await.unwrap();
     assert_eq!(named(), Some(addresses[3]));
     drop((one, running));
-    let _ = fs::remove_dir_all(&dir);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk() {
-    let dir = format!("interrupted-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(4);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses[..3]).unwrap();
+    let cluster = TestDir::new(3);
+    let address = free_addresses(1)[0];
+    let dir = cluster.path();
     let mut founders = Vec::new();
     for id in 1..=3 {
         let started = cluster.start::<Raft, _>(NodeId(id), Everything::default());
@@ -179,36 +165,36 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
     // The certificate was written, but its key was not.
     let four = NodeId(4);
     let (certificate, key) = (dir.join("node-4.pem"), dir.join("node-4.key"));
-    let issued = ClusterCa::load(&dir).unwrap().issue(Role::Node(four));
+    let issued = ClusterCa::load(dir).unwrap().issue(Role::Node(four));
     issued.unwrap().save(&certificate, &key).unwrap();
     fs::remove_file(&key).unwrap();
     let join = |node, address: SocketAddr, timeout| {
         cluster.join::<Raft, _>(node, address, Everything::default(), timeout)
     };
-    stop(join(four, addresses[3], PATIENCE).await.unwrap()).await;
+    stop(join(four, address, PATIENCE).await.unwrap()).await;
 
     // The group added the node, but the `.joined` file was not written.
     fs::remove_file(dir.join("node-4.joined")).unwrap();
-    let running = join(four, addresses[3], PATIENCE).await.unwrap();
+    let running = join(four, address, PATIENCE).await.unwrap();
     assert!(running.group().unwrap().is_voter(four));
     stop(running).await;
 
     // From now on it starts like any other node.
     let running = cluster.start::<Raft, _>(four, Everything::default()).await;
     let running = running.unwrap();
-    assert_eq!(running.address(), addresses[3]);
+    assert_eq!(running.address(), address);
     stop(running).await;
 
     // Its disk is lost, and a new one does not have its promises.
     fs::remove_dir_all(cluster.data(four)).unwrap();
     for _ in 0..2 {
-        let refused = join(four, addresses[3], Duration::from_secs(5)).await;
+        let refused = join(four, address, Duration::from_secs(5)).await;
         let is_refused = |refused: &_| {
             matches!(refused, Err(JoinError::Manage { source, .. })
                 if *source == ManageError::Impossible)
         };
         assert!(is_refused(&refused), "{refused:?}");
-        until("the port is free", || UdpSocket::bind(addresses[3]).is_ok()).await;
+        until("the port is free", || UdpSocket::bind(address).is_ok()).await;
     }
     let refused = cluster.start::<Raft, _>(four, Everything::default()).await;
     assert!(
@@ -220,62 +206,55 @@ async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk
     let operator = cluster.operator().unwrap();
     made(|left| operator.remove(four, left)).await;
     let two = founders.remove(1);
-    let address = two.address();
+    let vacated = two.address();
     stop(two).await;
     fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
     made(|left| operator.remove(NodeId(2), left)).await;
-    let five = join(NodeId(5), address, PATIENCE).await.unwrap();
+    let five = join(NodeId(5), vacated, PATIENCE).await.unwrap();
     stop(founders.remove(1)).await;
     session.call("second").await.unwrap();
     assert!(five.group().unwrap().is_voter(NodeId(5)));
     drop((founders, five));
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// The blank disk would start as the initial member's, and serve an empty state.
 #[tokio::test]
 async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() {
-    let dir = format!("lost-founder-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(1);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
+    let cluster = TestDir::new(1);
     let one = NodeId(1);
     fs::remove_dir_all(cluster.data(one)).unwrap();
-    let joined = cluster.join::<Raft, _>(one, addresses[0], Everything::default(), PATIENCE);
+    let joined = cluster.join::<Raft, _>(
+        one,
+        cluster.address(NodeId(1)),
+        Everything::default(),
+        PATIENCE,
+    );
     let refused = joined.await;
     assert!(
         matches!(refused, Err(JoinError::Founder { .. })),
         "{refused:?}"
     );
     assert!(!cluster.data(one).exists());
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// Its certificate is missing too, but issuing one would not help.
 #[tokio::test]
 async fn a_node_that_is_started_before_it_has_joined_is_told_to_join() {
-    let dir = format!("not-joined-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
+    let cluster = TestDir::new(1);
     let started = cluster.start::<Raft, _>(NodeId(2), Everything::default());
     let refused = started.await.unwrap_err();
     assert!(
         refused.to_string().contains("`ClusterDir::join`"),
         "{refused}"
     );
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// Otherwise the group would record an address that every node ignores.
 #[tokio::test]
 async fn a_node_joins_only_where_others_reach_it() {
-    let dir = format!("unreachable-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
-    let files = || fs::read_dir(&dir).unwrap().count();
+    let cluster = TestDir::new(1);
+    let dir = cluster.path();
+    let files = || fs::read_dir(dir).unwrap().count();
     let before = files();
     for (node, address) in [(2, "0.0.0.0:7000"), (3, "[::]:7000"), (4, "127.0.0.1:0")] {
         let (node, address) = (NodeId(node), address.parse().unwrap());
@@ -287,21 +266,18 @@ async fn a_node_joins_only_where_others_reach_it() {
         );
     }
     assert_eq!(files(), before, "no certificate, no disk");
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// A start without the disk must not turn the node into a new one, which only an operator can add.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
-    let dir = format!("unmounted-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(2);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses[..1]).unwrap();
+    let cluster = TestDir::new(1);
+    let address = free_addresses(1)[0];
+    let dir = cluster.path();
     let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
     let one = one.await.unwrap();
     let two = NodeId(2);
-    let join = || cluster.join::<Raft, _>(two, addresses[1], Everything::default(), PATIENCE);
+    let join = || cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
     stop(join().await.unwrap()).await;
 
     let (data, disk) = (cluster.data(two), dir.join("disk"));
@@ -321,5 +297,4 @@ async fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
     }
     let running = join().await.unwrap();
     drop((one, running));
-    let _ = fs::remove_dir_all(&dir);
 }

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{Everything, PATIENCE};
-use consensus_core::{NodeId, storage::wal};
-use net_quic::{ClusterDir, Role, node::Durability, processes::free_addresses};
+use consensus_core::NodeId;
+use net_quic::{Role, testing::TestDir};
 use raft::Raft;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -71,29 +71,21 @@ async fn a_cluster_runs_with_certificates_of_another_authority() {
     let (uri, dns) = names(NodeId(3), "CLUSTER");
     assert!(MANUAL.contains(&uri) && MANUAL.contains(&dns));
 
-    let dir = format!("net-quic-own-authority-{}", std::process::id());
-    let dir = std::env::temp_dir().join(dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(3)).unwrap();
+    let cluster = TestDir::new(3);
+    let dir = cluster.path();
     let name = cluster.identity(Role::Client).unwrap().name();
     let number = name.cluster.to_string();
     let authority = Authority::new();
     fs::remove_file(dir.join("ca.key")).unwrap();
     fs::write(dir.join("ca.pem"), &authority.root).unwrap();
     let uri = format!("consensus://{number}/client");
-    authority.issue(&dir, "client", uri, None);
+    authority.issue(dir, "client", uri, None);
 
     let mut nodes = Vec::new();
     for id in [1, 2, 3].map(NodeId) {
         let (uri, dns) = names(id, &number);
-        authority.issue(&dir, &format!("node-{id}"), uri, Some(dns));
-        let mut settings = cluster.settings::<Raft>(id).unwrap();
-        settings.durability = Durability::Fsync {
-            dir: cluster.data(id),
-            options: wal::Options {
-                segment_bytes: 1 << 20,
-                ..wal::Options::default()
-            },
-        };
+        authority.issue(dir, &format!("node-{id}"), uri, Some(dns));
+        let settings = cluster.small_settings::<Raft>(id);
         let state = Everything::default();
         let started = cluster.start_with(settings, cluster.log_limits(), state);
         nodes.push(started.await.unwrap());
@@ -108,5 +100,4 @@ async fn a_cluster_runs_with_certificates_of_another_authority() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
-    fs::remove_dir_all(&dir).unwrap();
 }

@@ -11,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
+use tempfile::TempDir;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -19,19 +20,18 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A directory with two CA certificates and node 3's identity from the first CA. Removed on drop.
-struct TestDirectory {
-    dir: PathBuf,
+struct Credentials {
+    dir: TempDir,
     old: String,
     new: String,
 }
 
-impl TestDirectory {
-    fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("net-quic-pem-{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+impl Credentials {
+    fn new() -> Self {
+        let dir = TempDir::new().unwrap();
         let text = |authority: &ClusterCa| {
-            authority.save(&dir).unwrap();
-            fs::read_to_string(dir.join("ca.pem")).unwrap()
+            authority.save(dir.path()).unwrap();
+            fs::read_to_string(dir.path().join("ca.pem")).unwrap()
         };
         let new = text(&ClusterCa::generate(CLUSTER).unwrap());
         let authority = ClusterCa::generate(CLUSTER).unwrap();
@@ -42,7 +42,7 @@ impl TestDirectory {
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.dir.join(name)
+        self.dir.path().join(name)
     }
 
     fn save(&self, identity: &Identity) {
@@ -53,12 +53,6 @@ impl TestDirectory {
     fn load(&self) -> Result<Identity, NetError> {
         let (certificate, key) = (self.file("node.pem"), self.file("node.key"));
         Identity::load(&certificate, &key, &self.file("ca.pem"))
-    }
-}
-
-impl Drop for TestDirectory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -138,7 +132,7 @@ fn damaged(first: &str, second: &str) -> Vec<(&'static str, String)> {
 
 #[test]
 fn a_bundle_of_two_authorities_never_counts_as_one() {
-    let directory = TestDirectory::new("bundle");
+    let directory = Credentials::new();
     for (how, bytes) in readable(&directory.old, &directory.new) {
         fs::write(directory.file("ca.pem"), bytes).unwrap();
         let read = directory
@@ -167,9 +161,9 @@ fn an_authority_that_an_earlier_list_names_is_on_no_new_one() {
 
 #[test]
 fn a_file_of_two_lists_of_revoked_certificates_never_counts_as_one() {
-    let directory = TestDirectory::new("lists");
+    let directory = Credentials::new();
     let list = || {
-        let authority = ClusterCa::load(&directory.dir).unwrap();
+        let authority = ClusterCa::load(directory.dir.path()).unwrap();
         let gone = authority.issue(Role::Client).unwrap();
         let list = authority.revoke(&[&gone.chain()[0]]).unwrap();
         pem::encode(&pem::Pem::new("X509 CRL", list.to_vec())).replace("\r\n", "\n")
@@ -191,7 +185,7 @@ fn a_file_of_two_lists_of_revoked_certificates_never_counts_as_one() {
 
 #[test]
 fn a_certificate_and_its_key_are_read_as_editors_save_them() {
-    let directory = TestDirectory::new("editors");
+    let directory = Credentials::new();
     for name in ["node.pem", "node.key"] {
         let text = fs::read_to_string(directory.file(name)).unwrap();
         for (how, bytes) in [
@@ -218,7 +212,7 @@ fn made_by_openssl(name: &str) -> PathBuf {
 
 /// Loads files that OpenSSL has written, with a key that only its owner can read.
 fn load_openssl(
-    directory: &TestDirectory,
+    directory: &Credentials,
     certificate: &str,
     key: &str,
 ) -> Result<Identity, NetError> {
@@ -234,7 +228,7 @@ fn load_openssl(
 
 #[tokio::test]
 async fn keys_are_read_in_every_form_that_openssl_writes() {
-    let directory = TestDirectory::new("keys");
+    let directory = Credentials::new();
     for form in ["sec1", "pkcs1", "pkcs8-ec", "pkcs8-rsa", "pkcs8-ed25519"] {
         let (pem, key) = (format!("{form}.pem"), format!("{form}.key"));
         let identity = load_openssl(&directory, &pem, &key);
@@ -271,7 +265,7 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
 /// As written by `openssl pkey -outform DER`. Their length fits into one byte.
 #[test]
 fn small_keys_are_read_without_pem_too() {
-    let directory = TestDirectory::new("small-keys");
+    let directory = Credentials::new();
     for form in ["sec1", "pkcs8-ed25519"] {
         let (pem, key) = (format!("{form}.pem"), format!("{form}.key"));
         let identity = load_openssl(&directory, &pem, &key).unwrap();
@@ -287,8 +281,8 @@ fn small_keys_are_read_without_pem_too() {
 
 #[test]
 fn a_certificate_that_nobody_would_accept_is_refused_with_its_file_and_dates() {
-    let directory = TestDirectory::new("refused");
-    let authority = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
     for (from, until, says) in [
         (now - 9 * DAY, now - 2 * DAY, "issue another"),
@@ -328,7 +322,7 @@ fn a_certificate_that_nobody_would_accept_is_refused_with_its_file_and_dates() {
 /// For example, one issued by another program's CA.
 #[test]
 fn a_certificate_without_a_name_of_ours_is_refused_with_its_file_and_the_way_out() {
-    let directory = TestDirectory::new("unnamed");
+    let directory = Credentials::new();
     let other = rcgen::generate_simple_self_signed(["node-3".to_owned()]).unwrap();
     fs::write(directory.file("node.pem"), other.cert.pem()).unwrap();
     fs::write(
@@ -348,14 +342,14 @@ fn a_certificate_without_a_name_of_ours_is_refused_with_its_file_and_the_way_out
 /// During a rotation the file holds two CA certificates, and the one that matches the key signs.
 #[test]
 fn an_authority_is_the_one_whose_key_is_beside_it() {
-    let directory = TestDirectory::new("authority");
+    let directory = Credentials::new();
     let own = fs::read_to_string(directory.file("ca.pem")).unwrap();
     for text in [
         format!("{}{own}", directory.new),
         format!("{own}{}", directory.new),
     ] {
         fs::write(directory.file("ca.pem"), text).unwrap();
-        let authority = ClusterCa::load(&directory.dir).unwrap();
+        let authority = ClusterCa::load(directory.dir.path()).unwrap();
         directory.save(&authority.issue(NODE).unwrap());
         fs::write(directory.file("ca.pem"), &own).unwrap();
         directory.load().unwrap();
@@ -365,11 +359,11 @@ fn an_authority_is_the_one_whose_key_is_beside_it() {
 /// Without the CA's key, no certificate could be renewed.
 #[test]
 fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
-    let directory = TestDirectory::new("replaced");
-    let old = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let old = ClusterCa::load(directory.dir.path()).unwrap();
     fs::remove_file(directory.file("ca.key")).unwrap();
-    let new = ClusterCa::replace(&directory.dir).unwrap();
-    let again = ClusterCa::replace(&directory.dir).unwrap();
+    let new = ClusterCa::replace(directory.dir.path()).unwrap();
+    let again = ClusterCa::replace(directory.dir.path()).unwrap();
     assert_eq!(new.certificate(), again.certificate());
     let first = directory.load().unwrap();
     assert_eq!(
@@ -378,10 +372,10 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
     );
     assert!(old.has_issued(&first.chain()[0]) && !new.has_issued(&first.chain()[0]));
 
-    let present = ClusterCa::load(&directory.dir).unwrap();
+    let present = ClusterCa::load(directory.dir.path()).unwrap();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
     present.renew(&certificate, &key, 90 * DAY).unwrap();
-    present.save(&directory.dir).unwrap();
+    present.save(directory.dir.path()).unwrap();
     let renewed = directory.load().unwrap();
     assert!(new.has_issued(&renewed.chain()[0]));
     assert_eq!(
@@ -393,19 +387,21 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
 /// Nodes may already trust the new CA, so generating another would not replace its key.
 #[test]
 fn a_new_authority_stays_when_its_key_cannot_be_read() {
-    let directory = TestDirectory::new("unread");
-    ClusterCa::replace(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    ClusterCa::replace(directory.dir.path()).unwrap();
     let (trusted, key) = (directory.file("ca.pem"), directory.file("ca.key"));
     let before = [&trusted, &key].map(|file| fs::read(file).unwrap());
     // As after copying through another file system.
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    let error = ClusterCa::replace(&directory.dir).unwrap_err();
+    let error = ClusterCa::replace(directory.dir.path()).unwrap_err();
     assert!(matches!(error, NetError::KeyExposed { .. }), "{error}");
     assert!([&trusted, &key].map(|file| fs::read(file).unwrap()) == before);
 
     fs::remove_file(&key).unwrap();
     symlink("unmounted/ca.key", &key).unwrap();
-    let error = ClusterCa::replace(&directory.dir).unwrap_err().to_string();
+    let error = ClusterCa::replace(directory.dir.path())
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("mount its disk"), "{error}");
     assert!(key.is_symlink() && fs::read(&trusted).unwrap() == before[0]);
 }
@@ -413,8 +409,8 @@ fn a_new_authority_stays_when_its_key_cannot_be_read() {
 /// An expired certificate is reissued for the same key, and the cluster keeps working.
 #[test]
 fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
-    let directory = TestDirectory::new("renewed");
-    let authority = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
     let ended = authority
         .issue_between(NODE, now - 9 * DAY, now - DAY)
@@ -434,8 +430,8 @@ fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
 
 #[test]
 fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_there() {
-    let directory = TestDirectory::new("one-file");
-    let authority = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let (file, link) = (directory.file("node.pem"), directory.file("node.key"));
     let [certificate, key] = [&file, &link].map(|file| fs::read_to_string(file).unwrap());
     fs::write(&file, format!("{key}{certificate}{}", directory.new)).unwrap();
@@ -466,8 +462,8 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
 /// A node that runs as another user must be able to read what root renews.
 #[test]
 fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
-    let directory = TestDirectory::new("owner");
-    let authority = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let (file, key) = (directory.file("node.pem"), directory.file("node.key"));
     let both = [&file, &key].map(|file| fs::read_to_string(file).unwrap());
     fs::write(&file, both.concat()).unwrap();
@@ -494,8 +490,8 @@ fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
 /// valid yet.
 #[test]
 fn a_renewed_certificate_begins_no_later_than_the_one_before() {
-    let directory = TestDirectory::new("beginning");
-    let authority = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
     let (from, until) = (now - 60 * DAY, now + 29 * DAY);
     directory.save(&authority.issue_between(NODE, from, until).unwrap());
@@ -515,8 +511,8 @@ fn a_renewed_certificate_begins_no_later_than_the_one_before() {
 /// other.
 #[test]
 fn a_clock_that_is_behind_renews_nothing() {
-    let directory = TestDirectory::new("behind");
-    let authority = ClusterCa::load(&directory.dir).unwrap();
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
     let refused = || {
         let before = fs::read(&certificate).unwrap();
@@ -533,7 +529,7 @@ fn a_clock_that_is_behind_renews_nothing() {
 
     // A renewed certificate keeps its original start date.
     directory.save(&authority.issue(NODE).unwrap());
-    let dir = fs::File::open(&directory.dir).unwrap();
+    let dir = fs::File::open(directory.dir.path()).unwrap();
     dir.set_modified(now + 10 * DAY).unwrap();
     refused();
     // Some clock skew between machines is tolerated.
@@ -543,7 +539,7 @@ fn a_clock_that_is_behind_renews_nothing() {
 
 #[test]
 fn a_cluster_directory_renews_its_own_certificates() {
-    let directory = TestDirectory::new("folder");
+    let directory = Credentials::new();
     let dir = directory.file("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
     let authority = ClusterCa::load(&dir).unwrap();

@@ -5,14 +5,14 @@ use crate::cluster::{PATIENCE, until};
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, service::replicated_log::Limits};
 use net_quic::{
-    ClusterDir, LinkControl, explain,
+    LinkControl, explain,
     processes::free_addresses,
     recovery::{self, Survivor},
+    testing::TestDir,
 };
 use raft::Raft;
 use std::{
     fs,
-    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -49,14 +49,11 @@ impl StateMachine for Done {
 /// They replay the whole log, because there is no snapshot yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
-    let dir = format!("session-limit-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(2);
-    let cluster = ClusterDir::open_or_create(&dir.join("old"), &addresses[..1]).unwrap();
+    let cluster = TestDir::new(1);
+    let address = free_addresses(1)[0];
     let (one, two) = (NodeId(1), NodeId(2));
     let joined = Done::default();
-    let join = |timeout| cluster.join::<Raft, _>(two, addresses[1], joined.clone(), timeout);
+    let join = |timeout| cluster.join::<Raft, _>(two, address, joined.clone(), timeout);
     // No node can report the limit, so the next attempt has to ask again.
     join(Duration::from_millis(100)).await.unwrap_err();
 
@@ -93,7 +90,8 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     founder.shutdown().await.unwrap();
 
     let survivor = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-    let new = recovery::recover::<Raft>(&survivor, &dir.join("new"), &free_addresses(1)).unwrap();
+    let new =
+        recovery::recover::<Raft>(&survivor, &cluster.scratch("new"), &free_addresses(1)).unwrap();
     let recovered = Done::default();
     let node = new.start::<Raft, _>(one, recovered.clone()).await.unwrap();
     until("the new group has it all", || {
@@ -106,7 +104,8 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     // A survivor with a corrupt file is still readable, because another may know the limit.
     fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
     let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-    let refused = recovery::recover::<Raft>(&damaged, &dir.join("newer"), &free_addresses(1));
+    let refused =
+        recovery::recover::<Raft>(&damaged, &cluster.scratch("newer"), &free_addresses(1));
     let why = explain(&refused.unwrap_err());
     assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
 
@@ -114,17 +113,13 @@ async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     let refused = new.start::<Raft, _>(one, Done::default()).await;
     let why = explain(&refused.unwrap_err());
     assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// Its configuration has changed meanwhile. The other initial members are a majority, and have
 /// started without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
-    let dir = format!("late-founder-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(3)).unwrap();
+    let cluster = TestDir::new(3);
     let kept = |node| fs::read_to_string(cluster.data(node).join("sessions"));
     let keeps_two = |node| kept(node).is_ok_and(|kept| kept == "2 2\n");
     let mut nodes = Vec::new();
@@ -148,17 +143,13 @@ async fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// Each node asks the others for the limit before it takes part, so that query's timeout must allow
 /// for the round trip.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
-    let dir = format!("far-founders-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let cluster = ClusterDir::open_or_create(&dir, &free_addresses(3)).unwrap();
+    let cluster = TestDir::new(3);
     let mut nodes = Vec::new();
     for node in 1..=3 {
         let mut settings = cluster.settings::<Raft>(NodeId(node)).unwrap();
@@ -176,5 +167,4 @@ async fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
-    let _ = fs::remove_dir_all(&dir);
 }

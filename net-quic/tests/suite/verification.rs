@@ -12,36 +12,21 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, SystemTime},
 };
+use tempfile::TempDir;
 
 const ONE: Role = Role::Node(NodeId(1));
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new(name: &str) -> Self {
-        let name = format!("net-quic-verification-{name}-{}", std::process::id());
-        let directory = Self(std::env::temp_dir().join(name));
-        fs::create_dir_all(&directory.0).unwrap();
-        directory
-    }
-
-    /// Saves the identity and loads it again.
-    fn load(&self, identity: &Identity) -> Result<Identity, NetError> {
-        let [certificate, key, ca] = ["node.pem", "node.key", "ca.pem"].map(|n| self.0.join(n));
-        identity.save(&certificate, &key).unwrap();
-        write_pem(&ca, "CERTIFICATE", &identity.trust()[0]);
-        Identity::load(&certificate, &key, &ca)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+/// Saves the identity and loads it again.
+fn save_and_load(directory: &TempDir, identity: &Identity) -> Result<Identity, NetError> {
+    let [certificate, key, ca] =
+        ["node.pem", "node.key", "ca.pem"].map(|name| directory.path().join(name));
+    identity.save(&certificate, &key).unwrap();
+    write_pem(&ca, "CERTIFICATE", &identity.trust()[0]);
+    Identity::load(&certificate, &key, &ca)
 }
 
 fn write_pem(file: &Path, label: &str, der: &[u8]) {
@@ -86,9 +71,9 @@ fn with_sha224(identity: &Identity) -> Identity {
 
 #[tokio::test]
 async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
-    let directory = Directory::new("rejected");
+    let directory = TempDir::new().unwrap();
     let good = external(|_, _| {});
-    directory.load(&good).unwrap();
+    save_and_load(&directory, &good).unwrap();
     let one = start(config(good.clone(), 1, 1));
     let constrained: Edit = |ca, _| {
         ca.name_constraints = Some(NameConstraints {
@@ -116,7 +101,9 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
         (external(constrained), "a name constraint"),
         (with_sha224(&good), "signature algorithm is not supported"),
     ] {
-        let error = directory.load(&identity).unwrap_err().to_string();
+        let error = save_and_load(&directory, &identity)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(cause), "{error}");
         assert!(error.contains("node.pem"), "{error}");
         let error = one.endpoint.reload(&identity).unwrap_err().to_string();
@@ -126,8 +113,8 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
 
 #[test]
 fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
-    let (directory, ca) = (Directory::new("lists"), authority());
-    let (identity, file) = (ca.issue(ONE).unwrap(), directory.0.join("revoked.pem"));
+    let (directory, ca) = (TempDir::new().unwrap(), authority());
+    let (identity, file) = (ca.issue(ONE).unwrap(), directory.path().join("revoked.pem"));
     let load = |der: &[u8]| {
         write_pem(&file, "X509 CRL", der);
         identity.clone().revoking_those_in(&file)
@@ -157,8 +144,8 @@ async fn a_revoked_certificate_replaces_no_other_but_a_list_always_applies() {
 
 #[test]
 fn a_node_of_a_cluster_directory_does_not_start_with_a_revoked_certificate() {
-    let directory = Directory::new("cluster");
-    let dir = directory.0.join("cluster");
+    let directory = TempDir::new().unwrap();
+    let dir = directory.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
     let (ca, own) = (ClusterCa::load(&dir).unwrap(), cluster.identity(ONE));
     let list = ca.revoke(&[&own.unwrap().chain()[0]]).unwrap();

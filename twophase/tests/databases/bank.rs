@@ -10,6 +10,7 @@ use std::{
     process::Stdio,
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 use tokio::{task::JoinSet, time::sleep};
 
 pub(crate) const COORDINATOR: NodeId = NodeId(1);
@@ -84,27 +85,29 @@ pub(crate) struct Bank<P, Q> {
     count: u16,
     pub(crate) pays: P,
     pub(crate) is_paid: Q,
+    _temp: TempDir,
 }
 
 impl<P: Database, Q: Database> Bank<P, Q> {
-    /// `test` sets its files apart from those of other tests.
-    pub(crate) fn open(test: &str, pays: P, is_paid: Q) -> Self {
-        Self::of(3, test, pays, is_paid)
+    pub(crate) fn open(pays: P, is_paid: Q) -> Self {
+        Self::of(3, pays, is_paid)
     }
 
     /// With five nodes, all of them coordinate together.
-    pub(crate) fn of(count: u16, test: &str, pays: P, is_paid: Q) -> Self {
+    pub(crate) fn of(count: u16, pays: P, is_paid: Q) -> Self {
         let (features, example) = match cfg!(feature = "mysql") {
             true => (&["postgres", "mysql"][..], "bank_transfer"),
             false => (&["postgres"][..], "postgres_transfer"),
         };
         let example = build_example("twophase", features, example);
-        let dir = std::env::temp_dir().join(format!("bank-{test}-{}", std::process::id()));
+        let temp = TempDir::with_prefix("bank-").unwrap();
+        let dir = temp.path().join("cluster");
         let bank = Self {
             nodes: Processes::new(example, dir, count),
             count,
             pays,
             is_paid,
+            _temp: temp,
         };
         for node in bank.all_nodes() {
             bank.run(node, None);

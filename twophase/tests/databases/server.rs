@@ -9,11 +9,9 @@ use std::{
     },
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{
-        Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicU32, Ordering::SeqCst},
-    },
+    sync::{Arc, Mutex, PoisonError, Weak},
 };
+use tempfile::TempDir;
 
 /// Of the user `nobody`: no server runs as root.
 const NOBODY: u32 = 65_534;
@@ -36,16 +34,12 @@ pub(crate) fn directory_with(
 }
 
 /// A server's files. Removed when it is dropped.
-pub(crate) struct TestDir(pub(crate) PathBuf);
+pub(crate) struct ServerDir(TempDir);
 
-impl TestDir {
+impl ServerDir {
     pub(crate) fn new(kind: &str) -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, SeqCst);
         // Short: the path of a socket may have 107 bytes.
-        let dir = std::env::temp_dir().join(format!("{kind}-{}-{count}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir(&dir).unwrap();
+        let dir = TempDir::with_prefix(format!("{kind}-")).unwrap();
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
         if is_root() {
             chown(&dir, Some(NOBODY), Some(NOBODY)).unwrap();
@@ -53,13 +47,17 @@ impl TestDir {
         Self(dir)
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
     pub(crate) fn data(&self) -> PathBuf {
-        self.0.join("data")
+        self.path().join("data")
     }
 
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(&self.0).stdin(Stdio::null());
+        command.current_dir(self.path()).stdin(Stdio::null());
         if is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
@@ -75,28 +73,22 @@ impl TestDir {
     /// Starts a server that writes its log here.
     pub(crate) fn spawn(&self, mut server: Command) -> Running {
         let mut log = fs::OpenOptions::new();
-        let log = log.create(true).append(true).open(self.0.join("log"));
+        let log = log.create(true).append(true).open(self.path().join("log"));
         let log = log.unwrap();
         server.stdout(log.try_clone().unwrap()).stderr(log);
         Running(Some(server.spawn().unwrap()))
     }
 }
 
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// A server's first files, made once and copied by every server of the same time.
-pub(crate) struct Template(Mutex<Weak<TestDir>>);
+pub(crate) struct Template(Mutex<Weak<ServerDir>>);
 
 impl Template {
     pub(crate) const fn new() -> Self {
         Self(Mutex::new(Weak::new()))
     }
 
-    pub(crate) fn get(&self, make: impl FnOnce() -> TestDir) -> Arc<TestDir> {
+    pub(crate) fn get(&self, make: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
         let mut made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(made) = made.upgrade() {
             return made;

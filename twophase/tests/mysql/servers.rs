@@ -3,7 +3,7 @@
 use crate::databases::{
     bank::Database,
     certificates,
-    server::{Running, Template, TestDir, directory_with},
+    server::{Running, ServerDir, Template, directory_with},
 };
 use mysql_async::{Conn, Opts, Row, prelude::Queryable as _};
 use std::{path::PathBuf, process::Command, sync::Arc};
@@ -29,17 +29,17 @@ pub(crate) fn is_mysql() -> bool {
 /// A server and its database `bank`.
 pub(crate) struct Server {
     running: Running,
-    directory: TestDir,
+    directory: ServerDir,
     options: Vec<String>,
     /// The port on which it also accepts TLS connections.
     tls_port: Option<u16>,
-    _template: Arc<TestDir>,
+    _template: Arc<ServerDir>,
 }
 
-fn template() -> Arc<TestDir> {
+fn template() -> Arc<ServerDir> {
     static TEMPLATE: Template = Template::new();
     TEMPLATE.get(|| {
-        let directory = TestDir::new("maria");
+        let directory = ServerDir::new("maria");
         let (server, install) = programs().expect("looked for before");
         let mut command = directory.command(install.as_ref().unwrap_or(&server));
         command.arg("--no-defaults");
@@ -81,10 +81,10 @@ impl Server {
 
     async fn start_on(tls_port: Option<u16>, options: &[&str]) -> Self {
         let template = template();
-        let directory = TestDir::new("maria");
+        let directory = ServerDir::new("maria");
         directory.copy(&template.data(), &directory.data());
         if tls_port.is_some() {
-            certificates::write(&directory.0);
+            certificates::write(directory.path());
         }
         let mut server = Self {
             running: Running::default(),
@@ -99,7 +99,7 @@ impl Server {
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
-        self.directory.0.join("socket")
+        self.directory.path().join("socket")
     }
 
     /// With other options from now on.
@@ -123,7 +123,7 @@ impl Server {
             ] {
                 server.arg(format!(
                     "--ssl-{option}={}",
-                    self.directory.0.join(file).display()
+                    self.directory.path().join(file).display()
                 ));
             }
         } else {
@@ -137,7 +137,7 @@ impl Server {
         for (option, path) in [
             ("datadir", self.directory.data()),
             ("socket", self.socket()),
-            ("pid-file", self.directory.0.join("pid")),
+            ("pid-file", self.directory.path().join("pid")),
         ] {
             server.arg(format!("--{option}={}", path.display()));
         }

@@ -5,30 +5,30 @@ use crate::{
     postgres_servers, servers,
 };
 
-async fn bank(test: &str) -> Bank<postgres_servers::Server, servers::Server> {
+async fn bank() -> Bank<postgres_servers::Server, servers::Server> {
     let maria = servers::Server::start(&["--log-bin=log", "--sync-binlog=1"]).await;
-    Bank::open(test, postgres_servers::Server::start(64).await, maria)
+    Bank::open(postgres_servers::Server::start(64).await, maria)
 }
 
 /// Both servers reject the example's connections without TLS.
 pub(crate) async fn a_payment_commits_over_tls() {
     let (pays, _) = postgres_servers::Server::with_tls().await;
     let (is_paid, _) = servers::Server::with_tls().await;
-    let bank = Bank::open("tls", pays, is_paid);
+    let bank = Bank::open(pays, is_paid);
     let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
     paying.await.unwrap();
     bank.audit(&[("rent".to_owned(), 250)].into()).await;
 }
 
 pub(crate) async fn another_amount_under_the_same_name_is_refused() {
-    bank("maria-names").await.refuses_another_amount().await;
+    bank().await.refuses_another_amount().await;
 }
 
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
-    let bank = bank("maria-steps").await;
+    let bank = bank().await;
     bank.survives_kill_9_at_every_step(&[PAYS, IS_PAID]).await;
 }
 
 pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
-    bank("maria-kills").await.conserves_payments().await;
+    bank().await.conserves_payments().await;
 }

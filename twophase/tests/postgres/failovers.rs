@@ -418,11 +418,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
 
 /// `PAYMENTS` are made, 60 unless it is set, with a fault at each tenth.
 pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
-    let mut bank = Bank::open(
-        "pg-failovers",
-        Pair::start(true).await,
-        Pair::start(false).await,
-    );
+    let mut bank = Bank::open(Pair::start(true).await, Pair::start(false).await);
     let mut paying = Payments::default();
     let (mut names, mut strikes) = (BTreeMap::new(), BTreeMap::new());
     while let Some((name, paid)) = paying.next(&bank).await {

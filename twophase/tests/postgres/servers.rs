@@ -3,7 +3,7 @@
 use crate::databases::{
     bank::Database,
     certificates,
-    server::{Running, Template, TestDir, directory_with},
+    server::{Running, ServerDir, Template, directory_with},
     until,
 };
 use std::{
@@ -34,11 +34,11 @@ pub(crate) fn programs() -> Option<PathBuf> {
 /// A server and its one database.
 pub(crate) struct Server {
     running: Running,
-    directory: TestDir,
+    directory: ServerDir,
     prepared_max: u32,
     /// The port on which it also accepts TLS connections.
     tls_port: Option<u16>,
-    _template: Arc<TestDir>,
+    _template: Arc<ServerDir>,
 }
 
 fn program(name: &str) -> PathBuf {
@@ -49,10 +49,10 @@ fn address(directory: &Path) -> String {
     format!("host={} user=bank dbname=postgres", directory.display())
 }
 
-fn template() -> Arc<TestDir> {
+fn template() -> Arc<ServerDir> {
     static TEMPLATE: Template = Template::new();
     TEMPLATE.get(|| {
-        let directory = TestDir::new("pg");
+        let directory = ServerDir::new("pg");
         let mut initdb = directory.command(&program("initdb"));
         initdb.args(["--username=bank", "--auth=trust", "--encoding=UTF8"]);
         initdb.args(["--locale=C", "--no-sync", "--pgdata"]);
@@ -100,7 +100,7 @@ impl Server {
     pub(crate) fn spare(prepared_max: u32) -> Self {
         Self {
             running: Running::default(),
-            directory: TestDir::new("pg"),
+            directory: ServerDir::new("pg"),
             prepared_max,
             tls_port: None,
             _template: template(),
@@ -134,13 +134,13 @@ impl Server {
     }
 
     pub(crate) fn socket(&self) -> &Path {
-        &self.directory.0
+        self.directory.path()
     }
 
     fn command(&self) -> Command {
         let mut server = self.directory.command(&program("postgres"));
         server.arg("-D").arg(self.directory.data());
-        server.arg("-k").arg(&self.directory.0);
+        server.arg("-k").arg(self.directory.path());
         let prepared_max = format!("max_prepared_transactions={}", self.prepared_max);
         server.args(["-c", "listen_addresses=", "-c", &prepared_max]);
         if let Some(port) = self.tls_port {
@@ -188,7 +188,7 @@ impl Server {
     /// Ends it, and keeps a copy of its files, as a backup or a standby that lags would.
     pub(crate) fn save(&mut self) {
         self.crash();
-        let saved = self.directory.0.join("saved");
+        let saved = self.directory.path().join("saved");
         self.directory.copy(&self.directory.data(), &saved);
     }
 
@@ -196,7 +196,7 @@ impl Server {
     pub(crate) fn restore(&mut self) {
         self.crash();
         fs::remove_dir_all(self.directory.data()).unwrap();
-        let saved = self.directory.0.join("saved");
+        let saved = self.directory.path().join("saved");
         self.directory.copy(&saved, &self.directory.data());
     }
 

@@ -13,34 +13,34 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-async fn bank(test: &str) -> Bank<Server, Server> {
-    Bank::open(test, Server::start(64).await, Server::start(64).await)
+async fn bank() -> Bank<Server, Server> {
+    Bank::open(Server::start(64).await, Server::start(64).await)
 }
 
 pub(crate) async fn another_amount_under_the_same_name_is_refused() {
-    bank("pg-names").await.refuses_another_amount().await;
+    bank().await.refuses_another_amount().await;
 }
 
 /// TP-01 to TP-12 and TP-33 with real processes.
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
-    let bank = bank("pg-steps").await;
+    let bank = bank().await;
     bank.survives_kill_9_at_every_step(&[IS_PAID]).await;
 }
 
 pub(crate) async fn payments_survive_the_loss_of_a_replicated_coordinator() {
     let (pays, is_paid) = (Server::start(64).await, Server::start(64).await);
-    let bank = Bank::of(5, "pg-replicated", pays, is_paid);
+    let bank = Bank::of(5, pays, is_paid);
     bank.survives_the_loss_of_its_coordinator().await;
 }
 
 pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
-    bank("pg-kills").await.conserves_payments().await;
+    bank().await.conserves_payments().await;
 }
 
 /// It would not find what they have prepared. Release 0.1.0 opens a log only if its file of identity has version 1, at
 /// byte 12.
 pub(crate) async fn the_first_release_refuses_the_folders_of_participants() {
-    let bank = bank("pg-downgrade").await;
+    let bank = bank().await;
     let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
     paying.await.unwrap();
     let command = bank.nodes.command(&[]);
@@ -55,7 +55,7 @@ pub(crate) async fn the_first_release_refuses_the_folders_of_participants() {
 /// Work of six seconds, well above what a coordinator waits for an answer and a participant for the
 /// outcome: paid when it is asked for the first time.
 pub(crate) async fn slow_work_is_committed() {
-    let bank = bank("pg-slow").await;
+    let bank = bank().await;
     let quick = tokio::task::spawn_blocking(bank.payer("quick", 10));
     quick.await.unwrap();
     let slow = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
@@ -70,7 +70,7 @@ pub(crate) async fn slow_work_is_committed() {
 
 /// The node may wait for its database indefinitely, so it must report the problem.
 pub(crate) async fn a_node_says_what_its_database_refuses() {
-    let bank = bank("pg-refused").await;
+    let bank = bank().await;
     // Then the directory is complete.
     pay(&bank, "rent").await.unwrap();
     bank.nodes.kill(PAYS);
@@ -94,7 +94,7 @@ fn pay(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Paid> {
 /// Both databases hold a prepared payment, and the disk with its decision is lost. An operator
 /// settles it, and the databases continue in a new cluster.
 pub(crate) async fn the_coordinator_is_lost_for_good() {
-    let mut bank = bank("pg-lost").await;
+    let mut bank = bank().await;
     pay(&bank, "food").await.unwrap();
     // Wait until both databases have applied it, or it could be mistaken for the next one.
     bank.audit(&[("food".to_owned(), 10)].into()).await;

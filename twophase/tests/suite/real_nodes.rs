@@ -4,22 +4,20 @@ use bytes::Bytes;
 use consensus_core::{
     NodeId,
     contract::atomic_commit::{Event, Kept, Outcome, Request, Transaction, Vote},
-    runtime::{Counts, Runnable},
+    runtime::Counts,
     service::{
         Refusal,
         external::{ExternalService, NoResource, Resource},
     },
-    storage::wal,
 };
 use net_quic::{
-    CallError, Client, ClusterDir, TransactionError,
-    node::{self, Durability, RunningNode, Settings},
-    processes::free_addresses,
+    CallError, Client, TransactionError,
+    node::{self, RunningNode},
+    testing::TestDir,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, mem,
-    path::PathBuf,
+    mem,
     sync::{Arc, Mutex, MutexGuard},
     task::Waker,
     time::Duration,
@@ -159,49 +157,20 @@ impl Resource for Names {
     }
 }
 
-/// Removed in the end.
-pub(super) struct TestDir(PathBuf);
-
-impl TestDir {
-    /// `test` sets it apart from those of other tests.
-    pub(super) fn new(test: &str) -> Self {
-        let name = format!("transactions-{test}-{}", std::process::id());
-        let directory = Self(std::env::temp_dir().join(name));
-        let _ = fs::remove_dir_all(&directory.0);
-        directory
-    }
-
-    /// A cluster of `nodes` nodes in this directory.
-    pub(super) fn cluster(&self, nodes: usize) -> ClusterDir {
-        let dir = ClusterDir::open_or_create(&self.0, &free_addresses(nodes));
-        dir.expect("the folder can be written")
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// A coordinator, and two participants.
 struct Nodes {
     running: BTreeMap<NodeId, RunningNode<TwoPhase>>,
     names: Names,
-    dir: ClusterDir,
-    _directory: TestDir,
+    dir: TestDir,
 }
 
 impl Nodes {
-    /// `test` sets the directory apart from those of other tests. The resource of [`OTHER`] is held
-    /// up by the test.
-    async fn start(test: &str) -> Self {
-        let directory = TestDir::new(test);
+    /// The test controls when the resource of [`OTHER`] responds.
+    async fn start() -> Self {
         let mut nodes = Self {
             running: BTreeMap::new(),
             names: Names::default(),
-            dir: directory.cluster(3),
-            _directory: directory,
+            dir: TestDir::new(3),
         };
         let names = nodes.names.clone();
         nodes.run(COORDINATOR, NoResource::default()).await;
@@ -211,7 +180,7 @@ impl Nodes {
     }
 
     async fn run(&mut self, node: NodeId, resource: impl Resource + 'static) {
-        let mut settings = settings::<TwoPhase>(&self.dir, node);
+        let mut settings = self.dir.small_settings::<TwoPhase>(node);
         // On a busy machine the nodes take long to connect.
         settings.protocol.vote_rounds = u32::MAX;
         // A participant in doubt would ask the one that is held up, which would abort the transaction.
@@ -232,20 +201,6 @@ impl Nodes {
     }
 }
 
-/// With a small log.
-pub(super) fn settings<A: Runnable>(dir: &ClusterDir, node: NodeId) -> Settings<A> {
-    let settings = dir.settings::<A>(node);
-    let mut settings = settings.expect("its certificate is there");
-    settings.durability = Durability::Fsync {
-        dir: dir.data(node),
-        options: wal::Options {
-            segment_bytes: 1 << 20,
-            ..wal::Options::default()
-        },
-    };
-    settings
-}
-
 pub(super) async fn until(what: &str, is_so: impl Fn() -> bool) {
     let waits = async {
         while !is_so() {
@@ -262,7 +217,7 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_hears_what_has_become_of_its_transaction() {
-    let nodes = Nodes::start("answers").await;
+    let nodes = Nodes::start().await;
     let client = nodes.client();
     let transactions = client.transactions(COORDINATOR).with_timeout(TIMEOUT);
     let committed = transactions.commit(work("rent")).await;
@@ -297,7 +252,7 @@ async fn a_client_hears_what_has_become_of_its_transaction() {
 /// The client gives up, but the transaction continues. Its name keeps it from being executed twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn work_whose_outcome_is_unknown_is_done_once() {
-    let nodes = Nodes::start("unknown").await;
+    let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
     // From here on there is a connection: what is sent arrives.
@@ -332,7 +287,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
 /// It is decided, so nothing is in doubt. Without these counters, operators hear of it when all new transactions are refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_that_is_not_carried_out_is_counted() {
-    let nodes = Nodes::start("outcomes").await;
+    let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let names = &nodes.names;
     names.hold(|event| matches!(event, Event::Commit { .. }));
@@ -358,17 +313,17 @@ async fn an_outcome_that_is_not_carried_out_is_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_acknowledged() {
-    wrong_decision("damage", false).await;
+    wrong_decision(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_settled_once_more() {
-    wrong_decision("damage-settled", true).await;
+    wrong_decision(true).await;
 }
 
 /// Node 2 commits as its operator says, and the other participant refuses.
-async fn wrong_decision(test: &str, settles_again: bool) {
-    let nodes = Nodes::start(test).await;
+async fn wrong_decision(settles_again: bool) {
+    let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
     let names = &nodes.names;

@@ -1,6 +1,6 @@
 //! A replicated coordinator, whose machine is lost.
 
-use crate::real_nodes::{MADE_BEFORE, Names, TIMEOUT, TestDir, settings, until};
+use crate::real_nodes::{MADE_BEFORE, Names, TIMEOUT, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Boot, ClientId, Input, Members, NodeId, Sequence, Time, Token,
@@ -19,7 +19,7 @@ use consensus_core::{
     sharded::Sharded,
     sim::{World, measure::Laboratory},
 };
-use net_quic::{ClusterDir, TransactionError, Transactions, node::RunningNode};
+use net_quic::{TransactionError, Transactions, node::RunningNode, testing::TestDir};
 use raft::Raft;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,20 +55,16 @@ struct Nodes {
     running: BTreeMap<NodeId, RunningNode<Replicated>>,
     one: Names,
     other: Names,
-    dir: ClusterDir,
-    _directory: TestDir,
+    dir: TestDir,
 }
 
 impl Nodes {
-    /// `test` sets the directory apart from those of other tests.
-    async fn start(test: &str) -> Self {
-        let directory = TestDir::new(test);
+    async fn start() -> Self {
         let mut nodes = Self {
             running: BTreeMap::new(),
             one: Names::default(),
             other: Names::default(),
-            dir: directory.cluster(5),
-            _directory: directory,
+            dir: TestDir::new(5),
         };
         let (one, other) = (nodes.one.clone(), nodes.other.clone());
         nodes.run(ONE, one).await;
@@ -80,7 +76,7 @@ impl Nodes {
     }
 
     async fn run(&mut self, node: NodeId, resource: impl Resource + 'static) {
-        let mut settings = settings::<Replicated>(&self.dir, node);
+        let mut settings = self.dir.small_settings::<Replicated>(node);
         settings.protocol.replicas = Some(3);
         // On a busy machine the nodes take long to connect.
         settings.protocol.outer.vote_rounds = u32::MAX;
@@ -112,7 +108,7 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_go_on_when_the_machine_of_the_coordinator_is_lost() {
-    let mut nodes = Nodes::start("lost").await;
+    let mut nodes = Nodes::start().await;
     let transactions = nodes.transactions();
     let rent = transactions.commit(work("rent")).await;
     rent.expect("all participants can");
@@ -166,7 +162,7 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
 /// A client was told that the transaction is committed, and a participant was not.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_outlives_the_machine_that_decided_it() {
-    let mut nodes = Nodes::start("outlives").await;
+    let mut nodes = Nodes::start().await;
     let transactions = nodes.transactions();
     let other = nodes.other.clone();
     other.hold(|event| matches!(event, Event::Commit { .. }));

@@ -38,7 +38,7 @@ pub(super) fn processes(named: &str) -> Vec<(Pid, String)> {
 
 #[test]
 fn faults_of_one_node_do_not_end_or_hinder_each_other() {
-    let directory = TestDir::new("faults-meet");
+    let directory = TestDir::new();
     let faults = [
         // This must be injected again into every restarted process.
         "drop:1%@0s",
@@ -69,7 +69,7 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
 /// Regression test: the next operation ended an outage that never happened.
 #[test]
 fn a_fault_whose_target_is_down_has_no_outage() {
-    let directory = TestDir::new("faults-twice");
+    let directory = TestDir::new();
     let faults = "--duration 2s --fault kill:3@200ms --fault kill:3@400ms";
     let line = line(faults, &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
@@ -83,7 +83,7 @@ fn a_fault_whose_target_is_down_has_no_outage() {
 /// A paused process does not respond, and a restarted one knows nothing of earlier faults.
 #[test]
 fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
-    let directory = TestDir::new("faults-stopped");
+    let directory = TestDir::new();
     let faults = [
         "eio:1@1000000",
         "torn:1@500ms",
@@ -112,7 +112,7 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
 
 #[test]
 fn a_node_that_no_fault_was_to_end_ends_the_run() {
-    let directory = TestDir::new("faults-casualty");
+    let directory = TestDir::new();
     let faults = "--duration 5s --fault eio:2@1000000 --fault pause:2@0s+4s";
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line(faults, &directory))
@@ -134,9 +134,9 @@ fn a_node_that_no_fault_was_to_end_ends_the_run() {
 /// The run is over after two seconds, and the pause long after this test has failed.
 #[test]
 fn nobody_waits_for_a_fault_that_outlasts_the_run() {
-    let directory = TestDir::new("faults-outlast");
+    let directory = TestDir::new();
     let more = "--duration 2s --fault pause:3@100ms+5min";
-    let said = directory.0.join("said");
+    let said = directory.path().join("said");
     let file = fs::File::create(&said).expect("the test directory is writable");
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line(more, &directory))
@@ -148,7 +148,7 @@ fn nobody_waits_for_a_fault_that_outlasts_the_run() {
     eventually("the command ends", || status().is_some());
     let said = fs::read_to_string(said).expect("it is text");
     assert_eq!(status().and_then(|status| status.code()), Some(0), "{said}");
-    let report = fs::read(directory.0.join("report.json")).expect("it was written");
+    let report = fs::read(directory.path().join("report.json")).expect("it was written");
     let report: Value = serde_json::from_slice(&report).expect("it is JSON");
     assert_eq!(report["runs"][0]["faults"][0]["node"], 3, "{report}");
 }
@@ -157,8 +157,8 @@ fn nobody_waits_for_a_fault_that_outlasts_the_run() {
 /// does not notice that its connection has closed.
 #[test]
 fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
-    let directory = TestDir::new("faults-interrupted");
-    let [hosts, far] = ["hosts", "far"].map(|name| directory.0.join(name));
+    let directory = TestDir::new();
+    let [hosts, far] = ["hosts", "far"].map(|name| directory.path().join(name));
     // As with ssh, the command there has a session of its own, and outlives the process that is killed here.
     let ssh = directory.ssh("setsid sh -c \"$2\"\nexit $?");
     let program = directory.program();

@@ -16,7 +16,7 @@ fn checked_run(line: &str) -> Value {
 
 #[test]
 fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
-    let directory = TestDir::new("groups");
+    let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1500ms --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault kill:leader@300ms+300ms --json --out {}",
@@ -43,7 +43,7 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
 
 #[test]
 fn many_groups_whose_commands_are_carried_out_apart_are_linearizable() {
-    let directory = TestDir::new("groups-apart");
+    let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --apply-apart --check --timeout 10000 --json --out {}",
@@ -56,7 +56,7 @@ fn many_groups_whose_commands_are_carried_out_apart_are_linearizable() {
 
 #[test]
 fn the_members_of_many_groups_change_under_load() {
-    let directory = TestDir::new("groups-members");
+    let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm raft --groups 3 --duration 4 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault add:4@200ms --fault remove:2@2s --json --out {}",
@@ -80,7 +80,7 @@ fn run_over_four_shards(output: &Output) -> Value {
 
 #[test]
 fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
-    let directory = TestDir::new("shards");
+    let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm twophase --shards 4 --durability memory --duration 4 --warmup 0 \
          --clients 8 --keys 50 --read-ratio 0.3 --fault kill:leader@300ms --json --out {}",
@@ -97,7 +97,7 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
 
 #[test]
 fn transactions_over_shards_outlive_a_fault_in_every_second() {
-    let directory = TestDir::new("shards-faults");
+    let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm twophase --shards 4 --duration 7 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
          --fault kill:1@500ms+300ms --fault powerloss@1500ms+100ms --fault isolate:2@2500ms+500ms --json --out {}",

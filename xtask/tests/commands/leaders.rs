@@ -4,8 +4,8 @@ use super::{TestDir, text, xtask};
 use serde_json::Value;
 
 /// The runs of a `cluster` command, without baselines.
-fn runs(directory: &str, line: &str) -> Vec<Value> {
-    let directory = TestDir::new(directory);
+fn runs(line: &str) -> Vec<Value> {
+    let directory = TestDir::new();
     let line = format!(
         "cluster --durability memory --duration 1500ms --warmup 0 --clients 4 --keys 100 --json {line} --out {}",
         directory.text()
@@ -25,17 +25,17 @@ fn node_1_leads_in_every_run() {
     // A busy machine is to cause no elections of its own.
     let line = "--algorithm raft,multipaxos --repeat 2 --fault kill:leader@200ms \
                 --election-timeout 1s";
-    let runs = runs("first-leads", line);
+    let runs = runs(line);
     let struck: Vec<_> = runs.iter().map(|run| &run["faults"][0]["node"]).collect();
     assert_eq!(struck, [1; 4]);
 }
 
 #[test]
 fn elections_are_counted_in_every_group_and_shards_say_that_theirs_are_not() {
-    let said = |directory, line| {
-        let reasons = runs(directory, line)[0]["verdict"]["reasons"].to_string();
+    let said = |line| {
+        let reasons = runs(line)[0]["verdict"]["reasons"].to_string();
         reasons.contains("elections: not counted")
     };
-    assert!(!said("elections", "--algorithm raft --groups 3"));
-    assert!(said("no-elections", "--algorithm twophase --shards 2"));
+    assert!(!said("--algorithm raft --groups 3"));
+    assert!(said("--algorithm twophase --shards 2"));
 }

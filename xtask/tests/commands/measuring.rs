@@ -22,7 +22,7 @@ fn run_of(output: &Output) -> Value {
 /// A disk in memory reports every batch as written.
 #[test]
 fn operations_in_memory_cost_no_sync() {
-    let directory = TestDir::new("memory");
+    let directory = TestDir::new();
     let output = with_costs(|| cluster("--clients 2 --keys 10 --duration 1500ms", &directory));
     assert!(output.status.success(), "{}", text(&output.stderr));
     let costs = run_of(&output)["per_operation"].clone();
@@ -33,7 +33,7 @@ fn operations_in_memory_cost_no_sync() {
 /// Every key exists with a value of the run's size, and the checker has its write.
 #[test]
 fn reads_find_what_they_read() {
-    let directory = TestDir::new("reads");
+    let directory = TestDir::new();
     let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
     fs::create_dir_all(directory.text()).expect("the directory is ours");
     let history = format!("{}/history.edn", directory.text());
@@ -57,7 +57,7 @@ fn reads_find_what_they_read() {
 /// No answer can arrive in time. Only the JSON once said why the command had failed.
 #[test]
 fn a_run_that_fails_the_command_is_named_beside_its_json() {
-    let directory = TestDir::new("nothing-done");
+    let directory = TestDir::new();
     let line = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
     let output = cluster(line, &directory);
     let said = text(&output.stderr);
@@ -67,7 +67,7 @@ fn a_run_that_fails_the_command_is_named_beside_its_json() {
 
 #[test]
 fn an_operation_that_is_refused_every_time_ends_the_run_in_the_words_of_the_node() {
-    let directory = TestDir::new("refused");
+    let directory = TestDir::new();
     let output = cluster("--payload 2MiB --duration 1s", &directory);
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -85,7 +85,7 @@ fn an_operation_that_is_refused_every_time_ends_the_run_in_the_words_of_the_node
 
 #[test]
 fn a_fault_of_a_disk_that_never_struck_shows_nothing() {
-    let directory = TestDir::new("missed");
+    let directory = TestDir::new();
     for fault in ["enospc", "eio"] {
         let line = format!(
             "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --keys 10 --json --out {} \
@@ -104,7 +104,7 @@ fn a_fault_of_a_disk_that_never_struck_shows_nothing() {
 /// write.
 #[test]
 fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
-    let directory = TestDir::new("idle-disk");
+    let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 2s --clients 1 --keys 10 --read-ratio 100% --json \
          --out {} --election-timeout 2s --fault torn:follower@1s",
@@ -119,11 +119,11 @@ fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
 
 #[test]
 fn a_page_stays_whole_when_its_disk_is_full() {
-    let directory = TestDir::new("full");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
-    fs::write(directory.0.join("report.json"), sample).expect("there is room");
+    fs::write(directory.path().join("report.json"), sample).expect("there is room");
     assert!(xtask(&["report", directory.text()]).status.success());
-    let page = || fs::read(directory.0.join("report.html")).expect("it was written");
+    let page = || fs::read(directory.path().join("report.html")).expect("it was written");
     let before = page();
     // No file may have more than a block, and a write that goes beyond fails as on a full disk.
     let limited = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
@@ -134,16 +134,16 @@ fn a_page_stays_whole_when_its_disk_is_full() {
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("cannot write"), "{said}");
     assert!(page() == before, "the page has changed");
-    let left = fs::read_dir(&directory.0).expect("it is ours").count();
+    let left = fs::read_dir(directory.path()).expect("it is ours").count();
     assert_eq!(left, 2, "half a file is left");
 }
 
 /// As `compare <(ssh ci cat report.json) after` has it.
 #[test]
 fn a_report_is_read_from_a_pipe_too() {
-    let directory = TestDir::new("piped");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
-    fs::write(directory.0.join("report.json"), sample).expect("there is room");
+    fs::write(directory.path().join("report.json"), sample).expect("there is room");
     for command in ["report /dev/stdin", "compare /dev/stdin \"$1\""] {
         let piped = format!("cat \"$1/report.json\" | \"$0\" {command}");
         let mut shell = std::process::Command::new("sh");
@@ -159,14 +159,14 @@ fn a_report_is_read_from_a_pipe_too() {
 
 #[test]
 fn reports_with_nothing_in_common_do_not_pass() {
-    let directory = TestDir::new("nothing-in-common");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
     let mut write = |name: &str, payload: u32| {
         for run in report["runs"].as_array_mut().expect("a list") {
             run["payload"] = payload.into();
         }
-        let path = directory.0.join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(&path).expect("the test directory is writable");
         // As PowerShell writes a redirected file: UTF-16 with a byte-order mark and carriage returns.
         let text = format!("\u{feff}{report:#}").replace('\n', "\r\n");
@@ -191,7 +191,7 @@ fn reports_with_nothing_in_common_do_not_pass() {
 
 #[test]
 fn several_reports_are_joined_into_a_new_one() {
-    let directory = TestDir::new("joined");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let path = |name: &str| format!("{}/{name}", directory.text());
     let write = |name: &str, text: &str| {
@@ -228,14 +228,14 @@ fn several_reports_are_joined_into_a_new_one() {
 /// It would have only our own nodes.
 #[test]
 fn a_report_beside_etcd_is_refused_where_etcd_is_missing() {
-    let directory = TestDir::new("no-etcd");
-    let out = directory.0.join("report");
+    let directory = TestDir::new();
+    let out = directory.path().join("report");
     let mut peers = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
     // No program is found in this directory.
     peers
         .args(["peers", "--out"])
         .arg(&out)
-        .env("PATH", &directory.0);
+        .env("PATH", directory.path());
     let output = peers.output().expect("it can be run");
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
@@ -246,9 +246,9 @@ fn a_report_beside_etcd_is_refused_where_etcd_is_missing() {
 /// So that a script which keeps only the end of the output still learns whether the comparison failed.
 #[test]
 fn a_comparison_that_nobody_reads_has_its_own_exit_status() {
-    let directory = TestDir::new("unread");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
-    fs::write(directory.0.join("report.json"), sample).expect("there is room");
+    fs::write(directory.path().join("report.json"), sample).expect("there is room");
     for words in [
         &["compare", directory.text(), directory.text()][..],
         &["report", directory.text()],
@@ -272,11 +272,11 @@ fn a_comparison_that_nobody_reads_has_its_own_exit_status() {
 
 #[test]
 fn settings_that_differ_between_two_reports_are_named() {
-    let directory = TestDir::new("settings");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
     let write = |name: &str, report: &Value| {
-        let path = directory.0.join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(&path).expect("the test directory is writable");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
@@ -316,8 +316,8 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         path::Path,
         process::{Command, Stdio},
     };
-    let directory = TestDir::new("commit");
-    let [tools, commit, copy] = ["tools", "commit", "copy"].map(|name| directory.0.join(name));
+    let directory = TestDir::new();
+    let [tools, commit, copy] = ["tools", "commit", "copy"].map(|name| directory.path().join(name));
     fs::create_dir(&tools).expect("the test directory is writable");
     // In a tree without changes `git status` prints nothing.
     let git = format!("#!/bin/sh\n[ $1 = status ] || cat {}\n", commit.display());
@@ -333,13 +333,14 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     let command = |program: &Path, out: &str| {
         let mut command = Command::new(program);
         command.args(line.split_whitespace()).arg("--out");
-        command.arg(directory.0.join(out)).env("PATH", &path);
-        command.env("CARGO_TARGET_DIR", directory.0.join("target"));
+        command.arg(directory.path().join(out)).env("PATH", &path);
+        command.env("CARGO_TARGET_DIR", directory.path().join("target"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         command
     };
     let environment = |out: &str| {
-        let report = fs::read(directory.0.join(out).join("report.json")).expect("it was written");
+        let report =
+            fs::read(directory.path().join(out).join("report.json")).expect("it was written");
         let report: Value = serde_json::from_slice(&report).expect("it is JSON");
         report["environment"].clone()
     };
@@ -351,7 +352,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         .spawn()
         .expect("it can be run");
     let nodes = format!("target/cluster/raft-{}-0", running.id());
-    super::eventually("nodes start", || directory.0.join(&nodes).exists());
+    super::eventually("nodes start", || directory.path().join(&nodes).exists());
     fs::write(&commit, "later").expect("the test directory is writable");
     assert!(running.wait().expect("it ends").success());
     let found = environment("new");
@@ -370,9 +371,9 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
 /// The flags of the measurement before, given once more by mistake.
 #[test]
 fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
-    let directory = TestDir::new("report-again");
+    let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
-    let report = directory.0.join("report.json");
+    let report = directory.path().join("report.json");
     fs::write(&report, sample).expect("there is room");
     // No host is reached, so nothing is measured.
     let output = cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &directory);
@@ -387,8 +388,8 @@ fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
 /// The first signal may come while the command makes certificates, before it waits for anything.
 #[test]
 fn an_early_interruption_leaves_no_directory() {
-    let directory = TestDir::new("early");
-    let out = directory.0.join("report");
+    let directory = TestDir::new();
+    let out = directory.path().join("report");
     let mut running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["cluster", "--algorithm", "raft", "--duration", "600"])
         .arg("--out")
@@ -398,7 +399,7 @@ fn an_early_interruption_leaves_no_directory() {
         .stderr(std::process::Stdio::null())
         .spawn()
         .expect("it can be run");
-    let cluster = directory.0.join("cluster");
+    let cluster = directory.path().join("cluster");
     let cluster = cluster.join(format!("raft-{}-0", running.id()));
     super::eventually("its folder is there", || cluster.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
@@ -410,9 +411,9 @@ fn an_early_interruption_leaves_no_directory() {
 
 #[test]
 fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
-    let directory = TestDir::new("unfinished");
+    let directory = TestDir::new();
     let [report, unfinished] =
-        ["report.json", "unfinished.json"].map(|name| directory.0.join(name));
+        ["report.json", "unfinished.json"].map(|name| directory.path().join(name));
     fs::write(&report, "an earlier one").expect("there is room");
     let short = "--clients 2 --keys 10 --duration 1500ms";
     let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
@@ -441,14 +442,14 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
 
     assert!(cluster(short, &directory).status.success());
     assert!(!unfinished.exists(), "it is not of this report");
-    assert!(!directory.0.join("unfinished.html").exists());
+    assert!(!directory.path().join("unfinished.html").exists());
 }
 
 /// Two of three nodes serve, and their figures counted as those of three.
 #[test]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
-    let directory = TestDir::new("parted");
-    let [hosts, far] = ["hosts", "far"].map(|name| directory.0.join(name));
+    let directory = TestDir::new();
+    let [hosts, far] = ["hosts", "far"].map(|name| directory.path().join(name));
     // Node 3 is partitioned from the others. They may query it before it knows them, and get the
     // response only once it does.
     let script = r#"case "$2" in *node-3.pid*)
@@ -480,10 +481,10 @@ exec sh -c "$2""#;
 /// Their figures would be taken for those of a disk.
 #[test]
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
-    let directory = TestDir::new("far-memory");
+    let directory = TestDir::new();
     let (ssh, hosts) = (
         directory.ssh("exec sh -c \"$2\""),
-        directory.0.join("hosts"),
+        directory.path().join("hosts"),
     );
     let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
     let is_memory = mounts.contains(" /dev/shm tmpfs ");
@@ -505,9 +506,9 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
 /// A file that several nodes share is not rewritten while one of them reads it.
 #[test]
 fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
-    let directory = TestDir::new("one-host");
+    let directory = TestDir::new();
     let ssh = directory.ssh("exec sh -c \"$2\"");
-    let (hosts, far) = (directory.0.join("hosts"), directory.0.join("far"));
+    let (hosts, far) = (directory.path().join("hosts"), directory.path().join("far"));
     let place = format!(
         "\u{feff}# mine\r\n127.0.0.1\u{a0}folder=“{}” program={}  \r\n",
         far.display(),

@@ -22,8 +22,8 @@ fn runs_of(flags: &str, directory: &TestDir) -> Vec<Value> {
 
 #[test]
 fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
-    let directory = TestDir::new("regions");
-    let file = directory.0.join("regions.csv");
+    let directory = TestDir::new();
+    let file = directory.path().join("regions.csv");
     let matrix = "\u{feff}RTT;;\r\n;<b>near;=far;third\r\n<b>near;0;20,5;10\r\n=far;;0;20\r\n";
     fs::write(&file, matrix).expect("the test directory is writable");
     let flags = format!(
@@ -41,13 +41,13 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
     // least 20 ms from this site.
     let fastest = run["sites"][1]["latency_us"]["min"].as_u64();
     assert!(fastest >= Some(20_000), "{run}");
-    let page = fs::read_to_string(directory.0.join("report.html")).expect("it was written");
+    let page = fs::read_to_string(directory.path().join("report.html")).expect("it was written");
     assert!(page.contains("&lt;b&gt;near") && !page.contains("<b>near"));
 }
 
 #[test]
 fn paxos_loses_ballots_only_with_several_proposers() {
-    let directory = TestDir::new("duel");
+    let directory = TestDir::new();
     let flags = "--algorithm paxos:backoff=none --proposers 1,3 --clients 3 --keys 1 \
                  --link delay=1ms --duration 1 --check";
     let runs = runs_of(flags, &directory);
@@ -65,7 +65,7 @@ fn paxos_loses_ballots_only_with_several_proposers() {
 
 #[test]
 fn load_comes_from_the_machines_of_the_sites() {
-    let directory = TestDir::new("remote-load");
+    let directory = TestDir::new();
     // Both machines print a banner, and machine `b` runs every command on a pseudo-terminal.
     let ssh = directory.ssh(
         r#"echo "$1 $2" >> ${0%/*}/commands
@@ -73,7 +73,7 @@ printf 'Welcome\nLast login: never'
 [ "$1 $(uname)" = "b Linux" ] && SHELL=/bin/sh exec script -qec "$2" /dev/null
 exec sh -c "$2""#,
     );
-    let (far, hosts) = (directory.0.join("far"), directory.0.join("hosts"));
+    let (far, hosts) = (directory.path().join("far"), directory.path().join("hosts"));
     let place = format!("folder={} program={}", far.display(), directory.program());
     let lines = format!("127.0.0.1 ssh=a {place}\n127.0.0.1 ssh=b {place}\n");
     fs::write(&hosts, lines).expect("the test directory is writable");
@@ -87,7 +87,7 @@ exec sh -c "$2""#,
     for site in [0, 1] {
         assert!(run["sites"][site]["writes_us"].is_object(), "{run}");
     }
-    let commands = fs::read_to_string(directory.0.join("commands")).expect("ssh was used");
+    let commands = fs::read_to_string(directory.path().join("commands")).expect("ssh was used");
     let generators = commands.lines().filter(|line| line.contains(" load "));
     let machines: Vec<_> = generators.map(|line| &line[..1]).collect();
     assert!(
@@ -109,7 +109,7 @@ fn the_simulator_runs_variants_as_rows() {
 
 #[test]
 fn a_study_writes_one_page_and_its_json() {
-    let directory = TestDir::new("study");
+    let directory = TestDir::new();
     let line = format!(
         "study latency --duration 300ms --repeat 1 --json --out {}",
         directory.text()
@@ -130,13 +130,13 @@ fn a_study_writes_one_page_and_its_json() {
     );
     assert!(study["conclusions"][0].is_string(), "{study}");
     for file in ["study.html", "study.json", "latency/report.json"] {
-        assert!(directory.0.join(file).is_file(), "{file}");
+        assert!(directory.path().join(file).is_file(), "{file}");
     }
 }
 
 /// Asserts that the last fault readmitted node 1, and that the history was checked.
-fn assert_readmitted(flags: &str, name: &str) {
-    let directory = TestDir::new(name);
+fn assert_readmitted(flags: &str) {
+    let directory = TestDir::new();
     let cluster = |seconds: u32| {
         let line = format!(
             "cluster {flags} --clients 2 --keys 50 --read-ratio 0.5 --warmup 0 --duration {seconds} \
@@ -172,12 +172,12 @@ fn assert_readmitted(flags: &str, name: &str) {
 fn the_only_initial_member_is_readmitted() {
     let flags = "--algorithm raft --nodes 1 --fault add:2@0s --fault add:3@100ms \
                  --fault wipe:1@200ms --fault readmit:1@300ms";
-    assert_readmitted(flags, "readmit-lone");
+    assert_readmitted(flags);
 }
 
 #[test]
 fn a_node_of_shards_is_readmitted() {
     let flags = "--algorithm twophase --shards 2 --fault wipe:1@100ms \
                  --fault readmit:1@200ms";
-    assert_readmitted(flags, "readmit-shards");
+    assert_readmitted(flags);
 }

@@ -96,7 +96,8 @@ fn the_simulator_judges_its_properties() -> Result<(), Failed> {
 }
 
 fn real_nodes_run_it_and_the_report_ranks_it() -> Result<(), Failed> {
-    let directory = env::temp_dir().join(format!("xtask-own-{}", std::process::id()));
+    let temp = tempfile::tempdir()?;
+    let directory = temp.path().join("report");
     let line = format!(
         "cluster --duration 1 --warmup 0.2 --clients 4 --check --seed 7 --json --out {}",
         directory.display()
@@ -110,14 +111,14 @@ fn real_nodes_run_it_and_the_report_ranks_it() -> Result<(), Failed> {
         assert_eq!(run["check"]["ok"], true);
     }
     let page = fs::read_to_string(directory.join("report.html"))?;
-    fs::remove_dir_all(&directory)?;
     assert!(page.contains("primarybackup"));
     Ok(())
 }
 
 /// The clients only write, so no client misses anything before the end.
 fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
-    let directory = env::temp_dir().join(format!("xtask-forgets-{}", std::process::id()));
+    let temp = tempfile::tempdir()?;
+    let directory = temp.path().join("report");
     let line = "cluster --algorithm primarybackup --duration 1500ms --warmup 0 --clients 2 --keys 20 \
                 --fault kill:leader@1s+100ms --out";
     let output = Command::new(env::current_exe()?)
@@ -127,7 +128,6 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
         .env(FORGETFUL, "1")
         .output()?;
     let report = fs::read_to_string(directory.join("report.json"))?;
-    fs::remove_dir_all(&directory)?;
     let json: serde_json::Value = serde_json::from_str(&report)?;
     let check = &json["runs"][0]["check"];
     assert_eq!(output.status.code(), Some(1), "{check}");

@@ -1,27 +1,27 @@
 //! A group of a replicated log on real nodes, whose members a test changes.
 
-use super::{ANYWHERE, CLUSTER, TIMEOUT, TestDir, introduce, until, until_free};
+use super::{ANYWHERE, TIMEOUT, introduce, until, until_free};
 use consensus_core::{
     DiskId, Index, NodeId,
     contract::replicated_log::{LogRole, Member},
     runtime::{ManageError, Management},
 };
 use net_quic::{
-    Client, ClusterCa, Limits, Role,
+    Client, Limits, Role,
     node::{self, Durability, Joins, LogProtocol, RunningNode, Settings},
+    testing::TestDir,
 };
 use std::{collections::BTreeMap, net::SocketAddr};
 use tokio::time::timeout;
 
 /// A group, its clients, and the directory that all of it is in.
 pub(crate) struct Group<A: LogProtocol> {
-    pub(crate) directory: TestDir,
-    pub(crate) ca: ClusterCa,
     pub(crate) options: A::Options,
     pub(crate) nodes: BTreeMap<u16, RunningNode<A>>,
     pub(crate) founders: BTreeMap<NodeId, SocketAddr>,
     pub(crate) clients: Client,
     pub(crate) operator: Client,
+    pub(crate) directory: TestDir,
 }
 
 /// Whether a node takes itself for the leader.
@@ -32,14 +32,12 @@ pub(crate) fn leads<A: LogProtocol>(node: &RunningNode<A>) -> bool {
 
 impl<A: LogProtocol> Group<A> {
     /// Nodes 1 to 3, which found it.
-    pub(crate) async fn of_three(name: &str, options: A::Options) -> Self {
-        let directory = TestDir::new(&format!("{name}-{}", A::NAME));
-        let ca = ClusterCa::generate(CLUSTER).unwrap();
+    pub(crate) async fn of_three(options: A::Options) -> Self {
+        let directory = TestDir::formatted_separately(3);
         let unknown: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
-            node::init(&directory.data(id), CLUSTER, NodeId(id)).unwrap();
-            let settings = settings::<A>(&ca, &directory, id, &options, &unknown);
+            let settings = settings::<A>(&directory, id, &options, &unknown);
             nodes.insert(id, node::start(settings).await.unwrap());
         }
         let founders = introduce(nodes.values());
@@ -47,13 +45,12 @@ impl<A: LogProtocol> Group<A> {
         let has_leader = |node: &RunningNode<A>| node.status().leader.is_some();
         until("all know a leader", || nodes.values().all(has_leader)).await;
         let connect = |role| {
-            let identity = ca.issue(role).unwrap();
+            let identity = directory.authority().issue(role).unwrap();
             Client::connect(founders.clone(), &identity, Limits::default(), None).unwrap()
         };
         let (clients, operator) = (connect(Role::Client), connect(Role::Operator));
         Self {
             directory,
-            ca,
             options,
             nodes,
             founders,
@@ -63,13 +60,12 @@ impl<A: LogProtocol> Group<A> {
     }
 
     pub(crate) fn format(&self, id: u16) -> DiskId {
-        node::init(&self.directory.data(id), CLUSTER, NodeId(id)).unwrap()
+        self.directory.format(NodeId(id))
     }
 
     /// Starts a node with an initial member's settings, modified by `change`.
     pub(crate) async fn start(&mut self, id: u16, change: impl FnOnce(&mut Settings<A>)) {
-        let (ca, directory) = (&self.ca, &self.directory);
-        let mut settings = settings::<A>(ca, directory, id, &self.options, &self.founders);
+        let mut settings = settings::<A>(&self.directory, id, &self.options, &self.founders);
         change(&mut settings);
         self.nodes.insert(id, node::start(settings).await.unwrap());
     }
@@ -152,7 +148,7 @@ impl<A: LogProtocol> Group<A> {
 
     /// A client whose program knows only the initial members.
     pub(crate) fn client_of_founders(&self) -> Client {
-        let identity = self.ca.issue(Role::Client).unwrap();
+        let identity = self.directory.authority().issue(Role::Client).unwrap();
         Client::connect(self.founders.clone(), &identity, Limits::default(), None).unwrap()
     }
 }
@@ -171,16 +167,15 @@ async fn made(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<In
 }
 
 fn settings<A: LogProtocol>(
-    ca: &ClusterCa,
     directory: &TestDir,
     id: u16,
     options: &A::Options,
     members: &BTreeMap<NodeId, SocketAddr>,
 ) -> Settings<A> {
-    let identity = ca.issue(Role::Node(NodeId(id))).unwrap();
+    let identity = directory.authority().issue(Role::Node(NodeId(id))).unwrap();
     Settings {
-        durability: Durability::fsync(directory.data(id)),
+        durability: Durability::fsync(directory.data(NodeId(id))),
         protocol: options.clone(),
-        ..Settings::new(CLUSTER, NodeId(id), identity, members.clone())
+        ..Settings::new(directory.id(), NodeId(id), identity, members.clone())
     }
 }

@@ -16,10 +16,8 @@ use consensus_core::{
 use net_quic::{Client, node::RunningNode, processes};
 use std::{
     collections::BTreeMap,
-    fs,
     net::{SocketAddr, UdpSocket},
     ops::RangeInclusive,
-    path::{Path, PathBuf},
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
@@ -29,29 +27,6 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xC0FFEE);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A port that the system chooses.
 pub(crate) const ANYWHERE: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
-
-/// The directory of one test. It is deleted when the test ends.
-pub(crate) struct TestDir(pub(crate) PathBuf);
-
-impl TestDir {
-    pub(crate) fn new(name: &str) -> Self {
-        let name = format!("{name}-{}", std::process::id());
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        let _ = fs::remove_dir_all(&path);
-        Self(path)
-    }
-
-    /// The data directory of a node.
-    pub(crate) fn data(&self, node: u16) -> PathBuf {
-        self.0.join(node.to_string())
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// Polls until `holds`. Nodes emit no event that a test could wait for.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {

@@ -455,14 +455,8 @@ mod tests {
     use std::io::Write as _;
 
     /// A small file without holes.
-    fn file(name: &str) -> File {
-        let path = std::env::temp_dir().join(std::format!("wal-{name}-{}", std::process::id()));
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true);
-        let mut file = options
-            .open(&path)
-            .expect("the temporary directory is writable");
-        fs::remove_file(path).expect("it was made just now");
+    fn file() -> File {
+        let mut file = tempfile::tempfile().expect("the temporary directory is writable");
         file.write_all(b"a log").expect("there is room");
         file
     }
@@ -471,7 +465,7 @@ mod tests {
     #[test]
     fn the_room_behind_a_log_that_is_not_in_memory_is_not_read() -> io::Result<()> {
         const ROOM: usize = 64 << 20;
-        let mut file = file("room");
+        let mut file = file();
         RealFile(file.try_clone()?).allocate(ROOM as u64)?;
         file.write_all(&std::vec![1; 1 << 20])?;
         file.sync_all()?;
@@ -491,7 +485,7 @@ mod tests {
     #[test]
     fn nothing_is_read_ahead_in_a_reserve() -> io::Result<()> {
         const ROOM: usize = 64 << 20;
-        let file = file("reserve");
+        let file = file();
         file.set_len(0)?;
         RealFile(file.try_clone()?).allocate(ROOM as u64)?;
         let hole = || rustix::fs::seek(&file, SeekFrom::Hole(0));
@@ -516,7 +510,7 @@ mod tests {
     /// Reading on from where the seek stopped would make an intact log look truncated.
     #[test]
     fn a_failing_search_for_data_is_an_error() {
-        let error = failing(&file("search-fails"), Errno::IO).expect_err("the disk fails");
+        let error = failing(&file(), Errno::IO).expect_err("the disk fails");
         assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
     }
 
@@ -524,7 +518,7 @@ mod tests {
     #[test]
     fn a_hole_that_holds_data_is_not_believed() {
         for known in [0, 2] {
-            let mut file = file("search-lies");
+            let mut file = file();
             let found = read_data(&file, 5, |to| match to {
                 SeekFrom::Data(at) if at < known => Ok(at),
                 SeekFrom::Data(_) => Err(Errno::NXIO),
@@ -540,7 +534,7 @@ mod tests {
 
     #[test]
     fn a_file_system_that_does_not_know_its_holes_is_read_from_the_start() {
-        let mut file = file("search-unknown");
+        let mut file = file();
         let found = failing(&file, Errno::INVAL).expect("this is no failure");
         assert_eq!(found, None);
         let mut bytes = Vec::new();

@@ -24,7 +24,8 @@
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let dir = std::env::temp_dir().join(format!("wal-example-{}", std::process::id()));
+//! # let temp = tempfile::tempdir()?;
+//! # let dir = temp.path().join("log");
 //! let owner = Identity { cluster: ClusterId(1), node: NodeId(1) };
 //! wal::format(&dir, owner)?; // once, for a new log
 //!
@@ -43,7 +44,6 @@
 //! let log = Wal::open(&dir, owner, Options::default(), Reports(sender))?;
 //! assert_eq!(log.records[0].bytes, "paid");
 //! # drop(log);
-//! # std::fs::remove_dir_all(dir)?;
 //! # Ok(())
 //! # }
 //! ```

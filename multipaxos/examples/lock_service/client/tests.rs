@@ -2,14 +2,13 @@ use super::super::service::Service;
 use super::*;
 use consensus_core::{NodeId, service::replicated_log::Limits};
 use multipaxos::MultiPaxos;
-use net_quic::{ClusterDir, processes::free_addresses};
+use net_quic::testing::TestDir;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// With a client of a node that remembers two sessions.
-async fn run(name: &str, test: impl AsyncFnOnce(Client)) {
-    let path = std::env::temp_dir().join(format!("lock-service-{name}-{}", std::process::id()));
-    let dir = ClusterDir::open_or_create(&path, &free_addresses(1)).unwrap();
+async fn run(test: impl AsyncFnOnce(Client)) {
+    let dir = TestDir::new(1);
     let settings = dir.settings::<MultiPaxos>(NodeId(1)).unwrap();
     let limits = Limits {
         sessions_max: 2,
@@ -19,12 +18,11 @@ async fn run(name: &str, test: impl AsyncFnOnce(Client)) {
     let node = node.unwrap();
     test(dir.client().unwrap()).await;
     node.shutdown().await.unwrap();
-    std::fs::remove_dir_all(path).unwrap();
 }
 
 #[tokio::test]
 async fn questions_end_no_session() {
-    run("questions", async |client| {
+    run(async |client| {
         let mut caller = Caller::connect(&client).await.unwrap();
         for _ in 0..2 {
             let name = "door".into();
@@ -40,7 +38,7 @@ async fn questions_end_no_session() {
 /// A long lease is taken in order to outlive an outage.
 #[tokio::test]
 async fn a_holder_asks_until_its_lease_is_over() {
-    run("outage", async |client| {
+    run(async |client| {
         let caller = Caller::connect(&client).await.unwrap();
         let holder = Holder::open(caller, HOUR).await.unwrap();
         assert!(holder.caller.0.patience >= HOUR);

@@ -38,7 +38,7 @@ impl StateMachine for Failing {
 /// No snapshot is written after that, so the backup would otherwise wait forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_ends_when_the_application_panics_meanwhile() {
-    let hosts = Hosts::start("backup").await;
+    let hosts = Hosts::start().await;
     let (begins, begun) = mpsc::channel();
     let (end, may_end) = mpsc::channel();
     let settings = ReplicaSettings::<Raft>::new(GroupId(1), [NodeId(1)]);
@@ -46,14 +46,14 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let replica = hosts.hosts[&1].start_replica(settings, Limits::default(), machine);
     let replica = replica.await.unwrap();
     let address = [(NodeId(1), hosts.addresses[&NodeId(1)])];
-    let identity = hosts.ca.issue(Role::Client).unwrap();
+    let identity = hosts.dir.authority().issue(Role::Client).unwrap();
     let client = Client::connect(address.into(), &identity, Default::default(), None).unwrap();
     let mut session = session(&client, 1).await;
     session.call("first").await.unwrap();
     let second = tokio::spawn(async move { session.call("second").await });
     until("the second command is applied", || begun.try_recv().is_ok()).await;
 
-    let file = hosts.dir.join("a.backup");
+    let file = hosts.dir.scratch("a.backup");
     let mut backup = pin!(replica.backup(&file));
     tokio::select! {
         biased;

@@ -17,11 +17,13 @@ use std::{
     thread::{self, sleep},
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 
 /// Otherwise its supervisor could not restart it.
 #[test]
 fn the_example_ends_with_a_message_when_its_disk_fails() {
-    let dir = std::env::temp_dir().join(format!("many-groups-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+    let dir = temp.path().join("cluster");
     let nodes = Processes::new(example("net-quic", "many_groups"), dir, 3);
     let node = nodes.command(&["run", "1"]);
     // With the signal ignored, a write beyond the file size limit returns an error.
@@ -61,7 +63,8 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
 
 #[tokio::test]
 async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
-    let dir = std::env::temp_dir().join(format!("many-groups-but-one-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+    let dir = temp.path().join("cluster");
     let nodes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
     let mut first = nodes.command(&["run", "1"]);
     let addresses = first.get_args().nth(1).unwrap().to_str().unwrap();

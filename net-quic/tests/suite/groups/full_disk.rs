@@ -4,61 +4,46 @@ use super::{
     disk::Files,
     hosts::{FOUNDERS, Sum, add, session},
 };
-use crate::cluster::{CLUSTER, PATIENCE, until};
+use crate::cluster::{PATIENCE, until};
 use consensus_core::{
     GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits,
     storage::wal::Options,
 };
 use multipaxos::MultiPaxos;
 use net_quic::{
-    Client, ClusterCa, Role,
-    node::{self, Durability, Host, HostSettings, LogProtocol, ReplicaNode, ReplicaSettings},
-    processes::free_addresses,
+    Client,
+    node::{Durability, Host, LogProtocol, ReplicaNode, ReplicaSettings},
+    testing::TestDir,
 };
 use raft::Raft;
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 const GROUPS: [u32; 2] = [7, 8];
 
 /// Three hosts, each with its own disk.
 struct Disks<A: LogProtocol> {
-    dir: PathBuf,
     files: BTreeMap<NodeId, Files>,
     replicas: BTreeMap<(u32, NodeId), ReplicaNode<A>>,
     client: Client,
     operator: Client,
     _hosts: Vec<Host>,
-}
-
-impl<A: LogProtocol> Drop for Disks<A> {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.dir);
-    }
+    _dir: TestDir,
 }
 
 impl<A: LogProtocol> Disks<A> {
-    async fn start(name: &str) -> Self {
-        let dir = format!("{name}-{}-{}", A::NAME, std::process::id());
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-        let _ = fs::remove_dir_all(&dir);
-        let ca = ClusterCa::generate(CLUSTER).unwrap();
-        let addresses: BTreeMap<_, _> = FOUNDERS.into_iter().zip(free_addresses(3)).collect();
+    async fn start() -> Self {
+        let dir = TestDir::formatted_separately(3);
         let (mut files, mut hosts, mut replicas) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         for node in FOUNDERS {
-            let data = dir.join(node.to_string());
-            node::init(&data, CLUSTER, node).unwrap();
-            let identity = ca.issue(Role::Node(node)).unwrap();
-            let mut settings = HostSettings::new(CLUSTER, node, identity, addresses.clone());
+            let mut settings = dir.host_settings(node).unwrap();
             let options = Options {
                 segment_bytes: 256 << 10,
                 ..Options::default()
             };
-            settings.durability = Durability::Fsync { dir: data, options };
+            settings.durability = Durability::Fsync {
+                dir: dir.data(node),
+                options,
+            };
             let disk: &mut Files = files.entry(node).or_default();
             settings.files = Arc::new(disk.clone());
             let host = Host::start(settings).await.unwrap();
@@ -69,17 +54,13 @@ impl<A: LogProtocol> Disks<A> {
             }
             hosts.push(host);
         }
-        let [client, operator] = [Role::Client, Role::Operator].map(|role| {
-            let (identity, limits) = (ca.issue(role).unwrap(), net_quic::Limits::default());
-            Client::connect(addresses.clone(), &identity, limits, None).unwrap()
-        });
         Self {
-            dir,
             files,
             replicas,
-            client,
-            operator,
+            client: dir.client().unwrap(),
+            operator: dir.operator().unwrap(),
             _hosts: hosts,
+            _dir: dir,
         }
     }
 
@@ -94,7 +75,7 @@ fn long() -> String {
 }
 
 async fn another_node_leads<A: LogProtocol>() {
-    let disks = Disks::<A>::start("one-full").await;
+    let disks = Disks::<A>::start().await;
     let [full, other, _] = FOUNDERS;
     let mut sessions = Vec::new();
     for group in GROUPS {
@@ -130,7 +111,7 @@ async fn a_leader_whose_disk_is_full_hands_each_of_its_groups_to_a_node_with_roo
 }
 
 async fn reads_go_on<A: LogProtocol>() {
-    let disks = Disks::<A>::start("most-full").await;
+    let disks = Disks::<A>::start().await;
     let mut reader = session(&disks.client, GROUPS[0]).await;
     let mut writer = session(&disks.client, GROUPS[0]).await;
     disks.files.values().for_each(Files::take_room);

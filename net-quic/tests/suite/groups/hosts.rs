@@ -1,22 +1,18 @@
 //! Three hosts and their clients.
 #![allow(unreachable_pub)]
 
-use crate::cluster::{CLUSTER, PATIENCE};
+use crate::cluster::PATIENCE;
 use bytes::Bytes;
 use consensus_core::{GroupId, Index, NodeId, StateMachine, service::replicated_log::Limits};
 use net_quic::{
-    Client, ClusterCa, Role, Session,
-    node::{self, Durability, Host, HostSettings, ReplicaNode, ReplicaSettings, StartError},
+    Client, Role, Session,
+    node::{Durability, Host, HostSettings, ReplicaNode, ReplicaSettings, StartError},
     processes::free_addresses,
+    testing::TestDir,
 };
 use raft::Raft;
 use std::{
-    collections::BTreeMap,
-    fs, iter,
-    net::SocketAddr,
-    ops::RangeInclusive,
-    path::{Path, PathBuf},
-    sync::mpsc,
+    collections::BTreeMap, iter, net::SocketAddr, ops::RangeInclusive, path::PathBuf, sync::mpsc,
     time::Duration,
 };
 
@@ -72,39 +68,27 @@ impl StateMachine for Sum {
 
 /// Hosts 1, 2 and 3 with their replicas and files.
 pub struct Hosts {
-    pub dir: PathBuf,
     pub limits: net_quic::Limits,
-    pub ca: ClusterCa,
     pub addresses: BTreeMap<NodeId, SocketAddr>,
     pub hosts: BTreeMap<u16, Host>,
     pub replicas: BTreeMap<(u16, u32), ReplicaNode<Raft>>,
-}
-
-impl Drop for Hosts {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.dir);
-    }
+    pub dir: TestDir,
 }
 
 impl Hosts {
-    pub async fn start(name: &str) -> Self {
-        Self::start_with(name, net_quic::Limits::default()).await
+    pub async fn start() -> Self {
+        Self::start_with(net_quic::Limits::default()).await
     }
 
-    pub async fn start_with(name: &str, limits: net_quic::Limits) -> Self {
-        let dir = format!("{name}-{}", std::process::id());
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-        let _ = fs::remove_dir_all(&dir);
+    pub async fn start_with(limits: net_quic::Limits) -> Self {
         let mut all = Self {
-            dir,
+            dir: TestDir::formatted_separately(3),
             limits,
-            ca: ClusterCa::generate(CLUSTER).unwrap(),
             addresses: BTreeMap::new(),
             hosts: BTreeMap::new(),
             replicas: BTreeMap::new(),
         };
         for id in 1..=3 {
-            node::init(&all.data(id), CLUSTER, NodeId(id)).unwrap();
             all.start_host(id).await;
         }
         for host in all.hosts.values() {
@@ -114,14 +98,14 @@ impl Hosts {
     }
 
     pub fn data(&self, id: u16) -> PathBuf {
-        self.dir.join(id.to_string())
+        self.dir.data(NodeId(id))
     }
 
     /// Starts a host, at its previous address if it had one.
     pub async fn start_host(&mut self, id: u16) {
         let node = NodeId(id);
-        let identity = self.ca.issue(Role::Node(node)).unwrap();
-        let mut settings = HostSettings::new(CLUSTER, node, identity, self.addresses.clone());
+        let identity = self.dir.authority().issue(Role::Node(node)).unwrap();
+        let mut settings = HostSettings::new(self.dir.id(), node, identity, self.addresses.clone());
         let address = self.addresses.get(&node).copied();
         settings.listen = Some(address.unwrap_or_else(|| free_addresses(1)[0]));
         settings.durability = Durability::fsync(self.data(id));
@@ -179,7 +163,7 @@ impl Hosts {
     }
 
     pub fn client(&self, role: Role) -> Client {
-        let identity = self.ca.issue(role).unwrap();
+        let identity = self.dir.authority().issue(role).unwrap();
         let limits = net_quic::Limits::default();
         Client::connect(self.addresses.clone(), &identity, limits, None).unwrap()
     }

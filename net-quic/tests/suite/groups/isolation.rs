@@ -21,7 +21,7 @@ fn state(hosts: &Hosts, id: u16, group: u32) -> Option<GroupState> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
-    let mut hosts = Hosts::start("panics").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=3).await;
     let client = hosts.client(Role::Client);
     let (mut one, mut two) = (session(&client, 1).await, session(&client, 2).await);
@@ -71,7 +71,7 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
 /// Otherwise the client would retry it at each new leader until no node was left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_at_which_the_application_panics_is_refused_and_hurts_no_replica() {
-    let mut hosts = Hosts::start("queries").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
     let client = hosts.client(Role::Client);
     let mut session = session(&client, 1).await;
@@ -95,7 +95,7 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
         calls: 16,
         ..net_quic::Limits::default()
     };
-    let mut hosts = Hosts::start_with("shares", limits).await;
+    let mut hosts = Hosts::start_with(limits).await;
     let releases = hosts.start_hanging(1..=3).await;
     hosts.start_groups([5]).await;
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
@@ -126,7 +126,7 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn applications_that_hang_leave_the_other_groups_serving() {
-    let mut hosts = Hosts::start("hangs").await;
+    let mut hosts = Hosts::start().await;
     // More hung groups than threads.
     let releases = hosts.start_hanging(1..=4).await;
     hosts.start_groups([5]).await;

@@ -65,7 +65,7 @@ impl Tasks {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() {
-    let mut hosts = Hosts::start("leader-task").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([1, 2]).await;
     let tasks = [Tasks::default(), Tasks::default()];
     let mut supervisors = Vec::new();

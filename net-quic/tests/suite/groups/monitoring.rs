@@ -45,13 +45,13 @@ async fn remove(hosts: &Hosts, group: u32, node: u16) {
 /// Operators see this in the list of nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_shows_that_its_disk_is_full() {
-    let alone = Alone::new("full");
+    let alone = Alone::new();
     let host = alone.host().await;
     let settings = ReplicaSettings::<Raft>::new(GroupId(7), [NODE]);
     let started = host.start_replica(settings, Limits::default(), Sum::default());
     let replica = started.await.unwrap();
     replica.wait_until_ready().await.unwrap();
-    let identity = alone.ca.issue(Role::Operator).unwrap();
+    let identity = alone.cluster.authority().issue(Role::Operator).unwrap();
     let addresses = [(NODE, host.address())].into();
     let limits = net_quic::Limits::default();
     let operator = Client::connect(addresses, &identity, limits, None).unwrap();
@@ -85,7 +85,7 @@ async fn a_host_shows_that_its_disk_is_full() {
 /// Otherwise the alert for expiring certificates would never fire.
 #[tokio::test]
 async fn a_host_without_groups_shows_when_its_certificate_ends() {
-    let hosts = Hosts::start("bare").await;
+    let hosts = Hosts::start().await;
     let page = hosts.hosts[&1].metrics();
     assert!(
         page.contains("\nconsensus_certificate_expiry_timestamp_seconds "),
@@ -97,7 +97,7 @@ async fn a_host_without_groups_shows_when_its_certificate_ends() {
 /// clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
-    let mut hosts = Hosts::start("ready").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
     add(&mut session(&hosts.client(Role::Client), 8).await, 1).await;
     let host = &hosts.hosts[&2];
@@ -130,7 +130,7 @@ async fn until_ready(address: SocketAddr) {
 /// continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_goes_on_without_its_handle_until_its_last_replica_has_ended() {
-    let alone = Alone::new("handle");
+    let alone = Alone::new();
     let host = alone.host().await;
     let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mut replicas = Vec::new();
@@ -152,7 +152,7 @@ async fn a_host_goes_on_without_its_handle_until_its_last_replica_has_ended() {
 /// Otherwise the alert for lost peers would never clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_initial_member_removed_from_all_groups_is_not_a_lost_peer() {
-    let mut hosts = Hosts::start("founder").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
     for group in [7, 8] {
         remove(&hosts, group, 3).await;

@@ -8,9 +8,10 @@ use net_quic::{
     Client, ClusterCa, ClusterDir, Role, member,
     node::{self, Host, HostSettings, ReplicaNode, ReplicaSettings},
     processes::free_addresses,
+    testing::TestDir,
 };
 use raft::Raft;
-use std::{collections::BTreeMap, fs, net::UdpSocket, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, net::UdpSocket, time::Duration};
 
 const GROUP: GroupId = GroupId(7);
 
@@ -26,11 +27,7 @@ async fn start(
 /// The other hosts accept the new disk's connection, and messages of group 0 name no replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
-    let dir = format!("readmitted-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(3);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
+    let cluster = TestDir::new(3);
     let groups = [GROUP, GroupId(9), GroupId(0)];
     let (mut hosts, mut replicas) = (BTreeMap::new(), BTreeMap::new());
     for node in FOUNDERS {
@@ -65,11 +62,14 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     fs::remove_dir_all(cluster.data(three)).unwrap();
     let settings = cluster.host_settings(three).unwrap();
     let disk = node::init(&cluster.data(three), settings.cluster, three).unwrap();
-    let with = || member(three, disk, addresses[2]);
+    let with = || member(three, disk, cluster.address(NodeId(3)));
     let operator = |group| cluster.operator().unwrap().group(group);
     let of_group = operator(GROUP);
     made(|left| of_group.readmit(with(), left)).await;
-    until("the port is free", || UdpSocket::bind(addresses[2]).is_ok()).await;
+    until("the port is free", || {
+        UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
+    })
+    .await;
     let host = cluster.start_host(settings).await.unwrap();
     // The program starts as usual.
     for group in groups {
@@ -81,7 +81,10 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     // The new disk connects before group 0 knows its members.
     replicas.retain(|(node, _), _| *node != one);
     hosts.remove(&one).unwrap().shutdown().await;
-    until("the port is free", || UdpSocket::bind(addresses[0]).is_ok()).await;
+    until("the port is free", || {
+        UdpSocket::bind(cluster.address(NodeId(1))).is_ok()
+    })
+    .await;
     let settings = cluster.host_settings(one).unwrap();
     hosts.insert(one, cluster.start_host(settings).await.unwrap());
     for group in groups {
@@ -117,7 +120,6 @@ async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
     }
     drop((replicas, hosts, host));
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// It has lost its promises, like a host with a blank disk.
@@ -170,7 +172,7 @@ async fn a_host_in_memory_does_not_vote_again_after_a_restart() {
 /// The other hosts know its earlier disk, and were down when that was replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
-    let mut hosts = Hosts::start("renewed").await;
+    let mut hosts = Hosts::start().await;
     for id in [1, 2] {
         let file = hosts.data(id).join("groups/met/founding");
         until("it has met node 3", || {
@@ -181,8 +183,7 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     for id in 1..=3 {
         hosts.stop(id).await;
     }
-    fs::remove_dir_all(hosts.data(3)).unwrap();
-    node::init(&hosts.data(3), CLUSTER, NodeId(3)).unwrap();
+    hosts.dir.format(NodeId(3));
 
     hosts.start_host(1).await;
     // A wrong member list, which can be corrected while nothing has been written.
@@ -205,11 +206,9 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
-    let dir = format!("newcomers-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-    let _ = fs::remove_dir_all(&dir);
-    let addresses = free_addresses(4);
-    let cluster = ClusterDir::open_or_create(&dir, &addresses[..3]).unwrap();
+    let cluster = TestDir::new(3);
+    let address = free_addresses(1)[0];
+    let dir = cluster.path();
     let mut hosts = BTreeMap::new();
     for node in FOUNDERS {
         let settings = cluster.host_settings(node).unwrap();
@@ -223,15 +222,15 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
 
     // A new machine.
     let node = NodeId(4);
-    let identity = ClusterCa::load(&dir).unwrap().issue(Role::Node(node));
+    let identity = ClusterCa::load(dir).unwrap().issue(Role::Node(node));
     let files = (dir.join("node-4.pem"), dir.join("node-4.key"));
     identity.unwrap().save(&files.0, &files.1).unwrap();
     let mut settings = cluster.host_settings(node).unwrap();
     node::init(&cluster.data(node), settings.cluster, node).unwrap();
-    settings.listen = Some(addresses[3]);
+    settings.listen = Some(address);
     let host = cluster.start_host(settings).await.unwrap();
     let replica = start(&cluster, &host, ReplicaSettings::joining(GROUP, FOUNDERS)).await;
-    let with = member(node, replica.disk(), addresses[3]);
+    let with = member(node, replica.disk(), address);
     made(|left| operator.add_learner(with.clone(), left)).await;
     made(|left| operator.promote(node, left)).await;
     hosts.insert(node, (replica, host));
@@ -244,9 +243,12 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     fs::remove_dir_all(cluster.data(node)).unwrap();
     let settings = cluster.host_settings(node).unwrap();
     let disk = node::init(&cluster.data(node), settings.cluster, node).unwrap();
-    let with = member(node, disk, addresses[2]);
+    let with = member(node, disk, cluster.address(NodeId(3)));
     made(|left| operator.readmit(with.clone(), left)).await;
-    until("the port is free", || UdpSocket::bind(addresses[2]).is_ok()).await;
+    until("the port is free", || {
+        UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
+    })
+    .await;
     let host = cluster.start_host(settings).await.unwrap();
     let replica = start(&cluster, &host, ReplicaSettings::joining(GROUP, FOUNDERS)).await;
     made(|left| operator.promote(node, left)).await;
@@ -258,14 +260,12 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     host.shutdown().await;
     assert_eq!(add(&mut session, 1).await, 2);
     drop(hosts);
-    let _ = fs::remove_dir_all(&dir);
 }
 
 /// Gives node 4 a blank disk, and adds it as a voter to all groups.
 async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
     let node = NodeId(4);
-    let _ = fs::remove_dir_all(hosts.data(4));
-    node::init(&hosts.data(4), CLUSTER, node).unwrap();
+    hosts.dir.format(node);
     hosts.start_host(4).await;
     for group in groups {
         let settings = ReplicaSettings::joining(group, FOUNDERS);
@@ -282,7 +282,7 @@ async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
 /// learn of the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_new_one() {
-    let mut hosts = Hosts::start("missed").await;
+    let mut hosts = Hosts::start().await;
     let (groups, four) = ([GroupId(0), GROUP], NodeId(4));
     let names_its_disk = |hosts: &Hosts, group: GroupId| {
         let members = hosts.replicas[&(1, group.0)].group();

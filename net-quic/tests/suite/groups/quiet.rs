@@ -1,19 +1,17 @@
 //! A mostly idle group beside a busy one.
 
 use super::hosts::{Sum, add, session};
-use crate::cluster::{CLUSTER, until};
+use crate::cluster::until;
 use consensus_core::{
     GroupId, NodeId,
     service::replicated_log::Limits,
     storage::wal::{self, Options},
 };
 use net_quic::{
-    Client, ClusterCa, Role,
-    node::{self, Durability, Host, HostSettings, ReplicaNode, ReplicaSettings},
-    processes::free_addresses,
+    node::{Durability, Host, ReplicaNode, ReplicaSettings},
+    testing::TestDir,
 };
 use raft::Raft;
-use std::{fs, path::Path};
 
 const NODE: NodeId = NodeId(1);
 const QUIET: u32 = 1;
@@ -33,16 +31,10 @@ async fn start(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Ra
 /// would pin it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_group_does_not_keep_the_log_of_all() {
-    let name = format!("quiet-{}", std::process::id());
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = fs::remove_dir_all(&dir);
-    node::init(&dir, CLUSTER, NODE).unwrap();
-    let ca = ClusterCa::generate(CLUSTER).unwrap();
-    let address = free_addresses(1)[0];
+    let cluster = TestDir::formatted_separately(1);
+    let dir = cluster.data(NODE);
     let settings = || {
-        let identity = ca.issue(Role::Node(NODE)).unwrap();
-        let mut settings = HostSettings::new(CLUSTER, NODE, identity, [(NODE, address)].into());
-        settings.listen = Some(address);
+        let mut settings = cluster.host_settings(NODE).unwrap();
         settings.durability = Durability::Fsync {
             dir: dir.clone(),
             options: Options {
@@ -57,9 +49,7 @@ async fn a_quiet_group_does_not_keep_the_log_of_all() {
     // A snapshot interval that the quiet group never reaches.
     let quiet = start(&host, QUIET, 1 << 30).await;
     let busy = start(&host, BUSY, 32 << 10).await;
-    let identity = ca.issue(Role::Client).unwrap();
-    let limits = net_quic::Limits::default();
-    let client = Client::connect([(NODE, address)].into(), &identity, limits, None).unwrap();
+    let client = cluster.client().unwrap();
     let mut rarely = session(&client, QUIET).await;
     assert_eq!(add(&mut rarely, 7).await, 7);
 
@@ -76,5 +66,4 @@ async fn a_quiet_group_does_not_keep_the_log_of_all() {
     let _quiet = start(&host, QUIET, 1 << 30).await;
     assert_eq!(add(&mut rarely, 1).await, 8, "nothing is lost");
     host.shutdown().await;
-    fs::remove_dir_all(dir).unwrap();
 }

@@ -1,19 +1,16 @@
 //! How clients find the nodes of a group.
 
 use super::hosts::{FOUNDERS, Hosts, add, session};
-use crate::cluster::{CLUSTER, PATIENCE, made};
+use crate::cluster::{PATIENCE, made};
 use consensus_core::{GroupId, NodeId, runtime::Management};
-use net_quic::{
-    Client, Limits, Role, member,
-    node::{self, ReplicaSettings},
-};
+use net_quic::{Client, Limits, Role, member, node::ReplicaSettings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
-    let mut hosts = Hosts::start("reach").await;
+    let mut hosts = Hosts::start().await;
     let known = hosts.addresses.clone();
     hosts.start_groups([0, 7]).await;
-    node::init(&hosts.data(4), CLUSTER, NodeId(4)).unwrap();
+    hosts.dir.format(NodeId(4));
     hosts.start_host(4).await;
     let joining = ReplicaSettings::joining(GroupId(7), FOUNDERS);
     hosts.try_start(4, joining).await.unwrap();
@@ -25,7 +22,7 @@ async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let led = operator.transfer_leadership(Some(NodeId(4)), PATIENCE);
     assert_eq!(led.await, Ok(NodeId(4)));
 
-    let identity = hosts.ca.issue(Role::Client).unwrap();
+    let identity = hosts.dir.authority().issue(Role::Client).unwrap();
     let client = Client::connect(known, &identity, Limits::default(), None).unwrap();
     assert_eq!(add(&mut session(&client, 0).await, 1).await, 1);
     assert_eq!(add(&mut session(&client, 7).await, 2).await, 2);

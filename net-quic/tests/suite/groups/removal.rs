@@ -15,7 +15,7 @@ const GROUP: GroupId = GroupId(7);
 /// leader must not count the new replica in place of the one that made promises.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
-    let mut hosts = Hosts::start("removal").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     let (mut seven, mut eight) = (session(&client, 7).await, session(&client, 8).await);
@@ -91,7 +91,7 @@ async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_group_stays_removed_after_a_restart() {
-    let mut hosts = Hosts::start("removed").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
     let client = hosts.client(Role::Client);
     assert_eq!(add(&mut session(&client, 7).await, 1).await, 1);

@@ -49,7 +49,7 @@ async fn start_all(host: &Host, groups: u32) -> Result<Vec<ReplicaNode<Raft>>, S
 async fn groups_that_start_together_all_serve() {
     let wanted = env::var("HOSTED_GROUPS").ok();
     let groups: u32 = wanted.as_ref().map_or(30, |groups| groups.parse().unwrap());
-    let hosts = Hosts::start("scale").await;
+    let hosts = Hosts::start().await;
     let (before, began) = (memory(), Instant::now());
     let [one, two, three] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], groups));
     let replicas = tokio::try_join!(one, two, three).unwrap();
@@ -95,7 +95,7 @@ async fn groups_that_start_together_all_serve() {
 /// Members of idle groups send nothing, and each pair of nodes only periodic liveness probes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_groups_quiesce_and_wake_on_request() {
-    let mut hosts = Hosts::start("rest").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=GROUPS_AT_REST).await;
     let client = hosts.client(Role::Client);
     let mut sessions = Vec::new();

@@ -8,7 +8,7 @@ use raft::Raft;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pool_replaces_a_session_that_has_expired_while_it_was_idle() {
-    let mut hosts = Hosts::start("expired").await;
+    let mut hosts = Hosts::start().await;
     start(&mut hosts, 2).await;
     let client = hosts.client(Role::Client);
     let pool = client.group(GroupId(1)).session_pool(PATIENCE);
@@ -33,7 +33,7 @@ async fn start(hosts: &mut Hosts, sessions_max: usize) {
 /// replicas, however short the log was at the restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_keeps_the_limit_of_sessions_with_which_it_began() {
-    let mut hosts = Hosts::start("sessions-max").await;
+    let mut hosts = Hosts::start().await;
     start(&mut hosts, 100).await;
     let client = hosts.client(Role::Client);
     let mut first = session(&client, 1).await;

@@ -46,7 +46,7 @@ async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_share_their_syncs_and_come_back_with_their_states() {
-    let mut hosts = Hosts::start("sharing").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=GROUPS + 1).await;
     syncs_a_call(&hosts, GROUPS + 1, 1).await;
     let many = syncs_a_call(&hosts, 1, GROUPS).await;

@@ -2,28 +2,23 @@
 #![allow(unreachable_pub)]
 
 use super::{disk::Files, hosts::Sum};
-use crate::cluster::{CLUSTER, until};
+use crate::cluster::until;
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use futures_util::FutureExt as _;
 use net_quic::{
-    ClusterCa, Role,
-    node::{self, Durability, Host, HostSettings, ReplicaNode, ReplicaSettings, StartError},
+    Role,
+    node::{Durability, Host, HostSettings, ReplicaNode, ReplicaSettings, StartError},
+    testing::TestDir,
 };
 use raft::Raft;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    pin::pin,
-    sync::Arc,
-};
+use std::{fs, path::PathBuf, pin::pin, sync::Arc};
 
 pub const NODE: NodeId = NodeId(1);
 const GROUP: GroupId = GroupId(7);
 
 /// A single host.
 pub struct Alone {
-    pub dir: PathBuf,
-    pub ca: ClusterCa,
+    pub cluster: TestDir,
     pub files: Files,
 }
 
@@ -32,30 +27,28 @@ impl Drop for Alone {
         // A failing test would otherwise hang on the blocked write.
         self.files.release();
         self.files.fill(false);
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
 impl Alone {
-    pub fn new(name: &str) -> Self {
-        let dir = format!("{name}-{}", std::process::id());
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(dir);
-        let _ = fs::remove_dir_all(&dir);
-        node::init(&dir, CLUSTER, NODE).unwrap();
+    pub fn new() -> Self {
         Self {
-            dir,
-            ca: ClusterCa::generate(CLUSTER).unwrap(),
+            cluster: TestDir::formatted_separately(1),
             files: Files::default(),
         }
     }
 
+    pub fn data(&self) -> PathBuf {
+        self.cluster.data(NODE)
+    }
+
     pub async fn host(&self) -> Host {
-        self.host_with(Durability::fsync(&self.dir)).await
+        self.host_with(Durability::fsync(self.data())).await
     }
 
     pub async fn host_with(&self, durability: Durability) -> Host {
-        let identity = self.ca.issue(Role::Node(NODE)).unwrap();
-        let mut settings = HostSettings::new(CLUSTER, NODE, identity, [].into());
+        let identity = self.cluster.authority().issue(Role::Node(NODE)).unwrap();
+        let mut settings = HostSettings::new(self.cluster.id(), NODE, identity, [].into());
         settings.listen = Some(([127, 0, 0, 1], 0).into());
         settings.durability = durability;
         settings.files = Arc::new(self.files.clone());
@@ -63,7 +56,7 @@ impl Alone {
     }
 
     fn snapshots(&self, group: GroupId) -> PathBuf {
-        self.dir.join(format!("groups/{group}/snapshots"))
+        self.data().join(format!("groups/{group}/snapshots"))
     }
 }
 
@@ -77,7 +70,7 @@ async fn found(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, StartEr
 /// replica runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended() {
-    let alone = Alone::new("given-up");
+    let alone = Alone::new();
     let host = alone.host().await;
     let replica = found(&host, GROUP).await.unwrap();
     replica.wait_until_ready().await.unwrap();
@@ -105,14 +98,14 @@ async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended
 /// An operator has cleaned up, or copied the data directory without its subdirectories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
-    let alone = Alone::new("unfounded");
+    let alone = Alone::new();
     let host = alone.host().await;
     let replica = found(&host, GROUP).await.unwrap();
     replica.wait_until_ready().await.unwrap();
     replica.shutdown().await.unwrap();
     host.remove(GROUP).await.unwrap();
     host.shutdown().await;
-    fs::remove_dir_all(alone.dir.join("groups/7")).unwrap();
+    fs::remove_dir_all(alone.data().join("groups/7")).unwrap();
 
     let host = alone.host().await;
     let joining = || {
@@ -136,7 +129,7 @@ async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_was_shut_down_starts_again_at_once() {
-    let alone = Alone::new("again");
+    let alone = Alone::new();
     let host = alone.host().await;
     // Spawn a task, which may run before any other task learns that the replica has stopped.
     let again = tokio::spawn(async move {
@@ -151,7 +144,7 @@ async fn a_replica_that_was_shut_down_starts_again_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
-    let alone = Alone::new("closing");
+    let alone = Alone::new();
     let host = alone.host().await;
     alone.files.hold(GROUP.0);
     let starting = tokio::spawn({
@@ -182,7 +175,7 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
 /// A web server keeps clones in its state, and may start another host with new settings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left() {
-    let alone = Alone::new("clone");
+    let alone = Alone::new();
     let host = alone.host().await;
     let replica = found(&host, GROUP).await.unwrap();
     let clone = host.clone();
@@ -200,7 +193,7 @@ async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_that_a_removal_has_left_are_deleted_later() {
-    let alone = Alone::new("left");
+    let alone = Alone::new();
     let host = alone.host().await;
     let (other, left) = (GroupId(8), |group| {
         fs::read_dir(alone.snapshots(group)).unwrap().count()

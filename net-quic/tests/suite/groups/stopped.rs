@@ -45,7 +45,7 @@ fn sum(sum: &str) -> Answer {
 
 /// The files of the log, oldest first.
 fn segments(alone: &Alone) -> Vec<OsString> {
-    let files = fs::read_dir(&alone.dir).unwrap();
+    let files = fs::read_dir(alone.data()).unwrap();
     let names = files.map(|file| file.unwrap().file_name());
     let mut segments: Vec<_> = names
         .filter(|name| name.to_string_lossy().ends_with(".wal"))
@@ -59,10 +59,10 @@ fn segments(alone: &Alone) -> Vec<OsString> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     const SILENT: [u32; 2] = [1, 3];
-    let alone = Alone::new("stopped");
+    let alone = Alone::new();
     let host = || {
         alone.host_with(Durability::Fsync {
-            dir: alone.dir.clone(),
+            dir: alone.data(),
             options: wal::Options {
                 segment_bytes: 16 << 10,
                 ..wal::Options::default()
@@ -116,7 +116,7 @@ fn applications_that_hold_every_thread_do_not_keep_a_host_from_its_end() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let alone = Alone::new("threads");
+        let alone = Alone::new();
         let host = alone.host().await;
         let (mut replicas, mut releases) = (Vec::new(), Vec::new());
         for group in 1..=3 {

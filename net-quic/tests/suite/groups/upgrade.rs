@@ -1,7 +1,7 @@
 //! A single-group node becomes a host, and a client of the previous release keeps working.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add};
-use crate::cluster::{CLUSTER, PATIENCE, until};
+use crate::cluster::{PATIENCE, until};
 use consensus_core::{GroupId, Lsn, NodeId, service::replicated_log::Limits};
 use net_quic::{
     Client, Role,
@@ -13,7 +13,7 @@ use std::{fs, net::UdpSocket};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
-    let mut hosts = Hosts::start("upgrade").await;
+    let mut hosts = Hosts::start().await;
     for id in 1..=3 {
         hosts.stop(id).await;
     }
@@ -24,7 +24,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         let started = node::start_replica(settings, Limits::default(), Sum::default());
         nodes.push(started.await.unwrap());
     }
-    let identity = hosts.ca.issue(Role::Client).unwrap();
+    let identity = hosts.dir.authority().issue(Role::Client).unwrap();
     let limits = net_quic::Limits {
         versions: 1..=3,
         ..net_quic::Limits::default()
@@ -76,7 +76,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
 /// does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_ended_leaves_its_address_though_its_replicas_are_kept() {
-    let mut hosts = Hosts::start("address").await;
+    let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
     let host = hosts.hosts.remove(&1).unwrap();
     let address = host.address();
@@ -87,9 +87,9 @@ async fn a_host_that_has_ended_leaves_its_address_though_its_replicas_are_kept()
 
 /// The settings of a single-group node.
 fn settings(hosts: &Hosts, id: u16) -> Settings<Raft> {
-    let identity = hosts.ca.issue(Role::Node(NodeId(id))).unwrap();
+    let identity = hosts.dir.authority().issue(Role::Node(NodeId(id))).unwrap();
     let addresses = hosts.addresses.clone();
-    let mut settings = Settings::new(CLUSTER, NodeId(id), identity, addresses);
+    let mut settings = Settings::new(hosts.dir.id(), NodeId(id), identity, addresses);
     settings.durability = Durability::fsync(hosts.data(id));
     settings
 }

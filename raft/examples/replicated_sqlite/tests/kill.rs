@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
+use tempfile::TempDir;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const KILLS: u64 = 40;
@@ -62,7 +63,8 @@ fn content(file: &Path) -> rusqlite::Result<(i64, Vec<(i64, String)>)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_stay_equal_however_often_nodes_are_killed() {
-    let dir = std::env::temp_dir().join(format!("replicated-sqlite-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+let dir = temp.path().join("cluster");
     let (nodes, cluster) = start(&dir);
     let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
     sql(
@@ -174,7 +176,8 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_come_out_and_what_no_two_nodes_would_store_alike_is_refused() {
-    let dir = std::env::temp_dir().join(format!("replicated-sqlite-rows-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+let dir = temp.path().join("cluster");
     let (nodes, _) = start(&dir);
     let ask = |text| nodes.ask(&["sql", text]);
     assert_eq!(

@@ -32,6 +32,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
+use tempfile::TempDir;
 
 const MEMORY_MAX_MIB: u64 = 300;
 const RESTART_MAX: Duration = Duration::from_secs(2);
@@ -129,7 +130,7 @@ impl Drop for Nodes {
             let tail = lines[lines.len().saturating_sub(15)..].join("\n");
             println!("--- node {node}\n{tail}");
         }
-        let _ = fs::remove_dir_all(&self.dir);
+        
     }
 }
 
@@ -178,7 +179,8 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
 
     let mut addresses = free_addresses(4);
     let blank_address = addresses.pop().unwrap().to_string();
-    let dir = env::temp_dir().join(format!("replicated-sqlite-long-{}", std::process::id()));
+    let temp = TempDir::new().unwrap();
+let dir = temp.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
     let nodes = Nodes {
         dir,

@@ -2,7 +2,6 @@
 
 use super::group::{Group, Slots, until};
 use consensus_core::NodeId;
-use net_quic::ClusterCa;
 use raft::Raft;
 use std::{
     fs,
@@ -12,9 +11,8 @@ use std::{
 /// They pick up renewed certificates from their directory without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_and_clients_outlive_their_certificates() {
-    let group = Group::new("certificates");
-    let dir = group.site.data(NodeId(1)).parent().unwrap().to_owned();
-    let authority = ClusterCa::load(&dir).unwrap();
+    let group = Group::new();
+    let (dir, authority) = (group.dir.path(), group.dir.authority());
     let valid = Duration::from_secs(10);
     for name in ["node-1", "node-2", "node-3", "client"] {
         let file = |ending: &str| dir.join(format!("{name}.{ending}"));
@@ -26,7 +24,7 @@ async fn nodes_and_clients_outlive_their_certificates() {
     fs::rename(&key, &away).unwrap();
     let mut nodes = Vec::new();
     for node in 1..=3 {
-        let started = group.site.start::<Raft, _>(NodeId(node), Slots::default());
+        let started = group.dir.start::<Raft, _>(NodeId(node), Slots::default());
         nodes.push(started.await.unwrap());
     }
     let mut session = group.session().await;

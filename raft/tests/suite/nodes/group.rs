@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, service::replicated_log::Limits, storage::wal};
 use net_quic::{
-    ClusterDir, Session,
+    Session,
     node::{self, Durability, ReplicaNode, Settings, StartError},
-    processes::free_addresses,
+    testing::TestDir,
 };
 use raft::Raft;
 use std::{
     collections::BTreeMap,
-    net::{SocketAddr, UdpSocket},
+    net::UdpSocket,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
@@ -44,29 +44,15 @@ impl StateMachine for Slots {
     }
 }
 
-/// A cluster in a temporary directory that is deleted on drop.
+/// Starts Raft nodes with small logs in a [`TestDir`].
 pub(crate) struct Group {
-    pub(crate) site: ClusterDir,
-    dir: PathBuf,
-    addresses: Vec<SocketAddr>,
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
+    pub(crate) dir: TestDir,
 }
 
 impl Group {
-    pub(crate) fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("raft-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
-        let addresses = free_addresses(3);
-        let site = ClusterDir::open_or_create(&dir, &addresses).unwrap();
+    pub(crate) fn new() -> Self {
         Self {
-            site,
-            dir,
-            addresses,
+            dir: TestDir::new(3),
         }
     }
 
@@ -100,12 +86,12 @@ impl Group {
         tune: impl FnOnce(&mut Settings<Raft>),
     ) -> Result<ReplicaNode<Raft>, StartError> {
         // A port is free again a moment after its node has ended.
-        let address = self.addresses[usize::from(id) - 1];
+        let address = self.dir.address(NodeId(id));
         until("the port is free", || UdpSocket::bind(address).is_ok()).await;
-        let mut settings = self.site.settings::<Raft>(NodeId(id))?;
+        let mut settings = self.dir.settings::<Raft>(NodeId(id))?;
         settings.protocol.keep_bytes = 0;
         settings.durability = Durability::Fsync {
-            dir: self.site.data(NodeId(id)),
+            dir: self.dir.data(NodeId(id)),
             options: wal::Options {
                 segment_bytes: 64 << 10,
                 reclaim_segments: 2,
@@ -117,12 +103,12 @@ impl Group {
     }
 
     pub(crate) async fn session(&self) -> Session {
-        self.site.client().unwrap().session(TIMEOUT).await.unwrap()
+        self.dir.client().unwrap().session(TIMEOUT).await.unwrap()
     }
 
     /// The paths of a node's files whose names end in `ending`.
     pub(crate) fn files(&self, id: u16, ending: &str) -> Vec<PathBuf> {
-        let data = self.site.data(NodeId(id));
+        let data = self.dir.data(NodeId(id));
         let mut files = Vec::new();
         for directory in [data.clone(), data.join("snapshots")] {
             files.extend(ending_with(&directory, ending));

@@ -10,21 +10,21 @@ use raft::Raft;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_by_one_call_and_counts_after_another_is_let_go() {
-    let group = Group::new("join");
+    let group = Group::new();
     let slots = [(); 4].map(|()| Slots::default());
     let mut founders = Vec::new();
     for (id, slots) in (1..=3).zip(&slots) {
         founders.push(group.start(id, slots).await.unwrap());
     }
     let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT / 10);
-    let client = group.site.client().unwrap();
+    let client = group.dir.client().unwrap();
     let mut session = client.session_with(options).await.unwrap();
     session.call("a1").await.unwrap();
 
     let (new, address) = (NodeId(4), free_addresses(1)[0]);
     let join = async || {
         let joining = group
-            .site
+            .dir
             .join::<Raft, _>(new, address, slots[3].clone(), TIMEOUT);
         joining.await.unwrap()
     };
@@ -45,7 +45,7 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_let_go() {
     let node = join().await;
     until("it has what was written meanwhile", has("b2")).await;
 
-    let operator = group.site.operator().unwrap();
+    let operator = group.dir.operator().unwrap();
     let removed = until_known(TIMEOUT, |left| operator.remove(NodeId(1), left)).await;
     assert!(
         matches!(removed, Ok(_) | Err(ManageError::Impossible)),

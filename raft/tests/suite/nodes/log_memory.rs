@@ -11,7 +11,7 @@ const MIB: usize = 1 << 20;
 /// Starts a node that takes no snapshots.
 async fn start(group: &Group, id: u16, slots: &Slots) -> ReplicaNode<Raft> {
     let node = group.start_machine(id, slots.clone(), Limits::default(), |settings| {
-        settings.durability = Durability::fsync(group.site.data(NodeId(id)));
+        settings.durability = Durability::fsync(group.dir.data(NodeId(id)));
         settings.protocol.election_timeout = Duration::from_secs(1)..=Duration::from_secs(2);
     });
     node.await.unwrap()
@@ -31,7 +31,7 @@ async fn until_within(node: &ReplicaNode<Raft>, bytes: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
-    let group = Group::new("evicted");
+    let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let one = start(&group, 1, &slots[0]).await;
     let two = start(&group, 2, &slots[1]).await;

@@ -11,7 +11,7 @@ use consensus_core::{
 /// RF-54 on real nodes: once a client has the answer to its write, every node shows what was written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rf54_every_node_shows_what_was_written_before() {
-    let group = Group::new("reads");
+    let group = Group::new();
     let limits = Limits {
         reads_anywhere: true,
         ..Limits::default()

@@ -10,11 +10,8 @@ use net_quic::{
     recovery::{self, Survivor},
 };
 use raft::Raft;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const CUSTOMER: ClientId = ClientId(77);
@@ -47,24 +44,6 @@ impl StateMachine for Count {
         let bytes: Vec<u8> = chunks.flatten().collect();
         self.0 = u64::from_le_bytes(bytes.try_into().map_err(|_| "no count")?);
         Ok(())
-    }
-}
-
-struct TestDir(PathBuf);
-
-impl TestDir {
-    fn new(name: &str) -> Self {
-        let name = format!("recovery-{name}-{}", std::process::id());
-        let directory = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&directory.0);
-        fs::create_dir_all(&directory.0).unwrap();
-        directory
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -104,9 +83,9 @@ async fn goes_on(cluster: &ClusterDir, size: usize, done: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twice() {
-    let directory = TestDir::new("raft");
+    let directory = TempDir::new().unwrap();
     let places_before = free_addresses(3);
-    let old = ClusterDir::open_or_create(&directory.0.join("old"), &places_before).unwrap();
+    let old = ClusterDir::open_or_create(&directory.path().join("old"), &places_before).unwrap();
     let nodes = start(&old, 3).await;
     let client = old.client().unwrap();
     call(&client, 0, b"").await;
@@ -117,7 +96,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
     let identity = old.identity(Role::Operator).unwrap();
     let members = (1..).map(NodeId).zip(places_before).collect();
     let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
-    let file = directory.0.join("afar.backup");
+    let file = directory.path().join("afar.backup");
     let taken = operator.backup(&file, &BackupOptions::default()).await;
     assert_eq!(Backup::verify(&file).unwrap(), taken.unwrap());
     assert!(
@@ -129,7 +108,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
 
     // Entries after the snapshot that this leaves behind.
     let local = nodes[0]
-        .backup(&directory.0.join("local.backup"))
+        .backup(&directory.path().join("local.backup"))
         .await
         .unwrap();
     assert!(local.manifest().index >= Index(1));
@@ -144,7 +123,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
 
     let backup = Backup::verify(&file).unwrap();
     for size in [1, 3, 5] {
-        let dir = directory.0.join(format!("restored-{size}"));
+        let dir = directory.path().join(format!("restored-{size}"));
         let cluster = recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).unwrap();
         goes_on(&cluster, size, 20).await;
         assert!(recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).is_err());
@@ -153,7 +132,7 @@ async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twic
     let read = |node| Survivor::read::<Raft>(&old.data(NodeId(node))).unwrap();
     let survivors = [read(1), read(2), read(3)];
     let best = Survivor::best(&survivors).unwrap();
-    let dir = directory.0.join("recovered");
+    let dir = directory.path().join("recovered");
     let cluster = recovery::recover::<Raft>(best, &dir, &free_addresses(3)).unwrap();
     goes_on(&cluster, 3, 30).await;
 }

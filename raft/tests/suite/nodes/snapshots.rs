@@ -24,7 +24,7 @@ fn same(one: &Slots, other: &Slots) -> bool {
 /// votes with the others afterwards, and starts again from what it was sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
-    let group = Group::new("away");
+    let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let one = group.start(1, &slots[0]).await.unwrap();
     let two = group.start(2, &slots[1]).await.unwrap();
@@ -73,7 +73,7 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
 /// S15.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
-    let group = Group::new("damaged");
+    let group = Group::new();
     let slots: [Slots; 2] = Default::default();
     let one = group.start(1, &slots[0]).await.unwrap();
     let two = group.start(2, &slots[1]).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
         // A busy machine is no reason for an election.
         settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
     };
-    let group = Group::new("cut");
+    let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let one = group.start_with(1, &slots[0], slow).await.unwrap();
     let _two = group.start_with(2, &slots[1], slow).await.unwrap();
@@ -158,13 +158,13 @@ async fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
 /// A backup pins its snapshot's file only while it reads it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_was_backed_up_makes_way_for_newer_ones() {
-    let group = Group::new("read");
+    let group = Group::new();
     let slots: [Slots; 2] = Default::default();
     let one = group.start(1, &slots[0]).await.unwrap();
     let _two = group.start(2, &slots[1]).await.unwrap();
     let mut session = group.session().await;
     write(&mut session, 2).await;
-    let file = group.site.data(consensus_core::NodeId(1)).join("a.backup");
+    let file = group.dir.data(consensus_core::NodeId(1)).join("a.backup");
     one.backup(&file).await.unwrap();
     let before = group.files(1, ".snapshot");
     assert!(!before.is_empty());

@@ -88,7 +88,7 @@ impl LogFile for HangingFile {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_told_with_epochs_that_only_grow() {
-    let group = Group::new("leadership");
+    let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let mut nodes = Vec::new();
     for (id, slots) in (1..).zip(&slots) {
@@ -126,7 +126,7 @@ async fn leadership_is_told_with_epochs_that_only_grow() {
 /// The status must never wait for an fsync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_hangs_says_so() {
-    let group = Group::new("hanging");
+    let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let disk = HangingDisk::default();
     let one = group.start(1, &slots[0]).await.unwrap();
@@ -144,7 +144,7 @@ async fn a_node_whose_disk_hangs_says_so() {
     for number in 0..10u8 {
         session.call(vec![number; 100]).await.unwrap();
     }
-    let client = group.site.client().unwrap();
+    let client = group.dir.client().unwrap();
     until("the status shows what waits", || {
         let status = three.status();
         status.last > status.durable
@@ -188,7 +188,7 @@ async fn a_node_whose_disk_hangs_says_so() {
 /// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_gives_way() {
-    let group = Group::new("leader-hangs");
+    let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let disks: [HangingDisk; 3] = Default::default();
     let mut nodes = Vec::new();
@@ -230,7 +230,7 @@ async fn a_leader_whose_disk_hangs_gives_way() {
 /// Backpressure is a rejection after which the caller can wait for room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_queue_is_refused_and_has_room_again() {
-    let group = Group::new("busy");
+    let group = Group::new();
     let slots: [Slots; 2] = Default::default();
     let mut nodes = Vec::new();
     for (id, slots) in (1..).zip(&slots) {

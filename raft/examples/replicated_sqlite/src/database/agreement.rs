@@ -167,7 +167,7 @@ fn check(seed: u64) {
         let command = log[position as usize].as_bytes();
         response::decode(&database.apply(Index(position + 1), command))
     };
-    let directories = ["steady", "restarting"].map(Directory::new);
+    let directories = [Directory::new(), Directory::new()];
     let [mut steady, mut restarting] = directories.each_ref().map(open);
     steady.set_owner("a");
     restarting.set_owner(&"b".repeat(5_000));

@@ -5,35 +5,24 @@ use std::{
     fs,
     panic::{AssertUnwindSafe, catch_unwind},
 };
+use tempfile::TempDir;
 
 /// A temporary directory for one database.
-pub struct Directory(PathBuf);
+pub struct Directory(TempDir);
 
 impl Directory {
-    pub fn new(test: &str) -> Self {
-        let name = format!("replicated-sqlite-{test}-{}", std::process::id());
-        let directory = std::env::temp_dir().join(name);
-        let _ = fs::remove_dir_all(&directory);
-        fs::create_dir_all(&directory).unwrap();
-        Self(directory)
-    }
+pub fn new() -> Self { Self(TempDir::new().unwrap()) }
 
     pub fn open(&self) -> Database {
-        Database::open(&self.0.join("sqlite")).unwrap()
+        Database::open(&self.0.path().join("sqlite")).unwrap()
     }
 
     /// The files that are no part of the open database.
     fn copies(&self) -> Vec<String> {
-        let files = fs::read_dir(&self.0).unwrap();
+        let files = fs::read_dir(self.0.path()).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         let own = ["sqlite", "sqlite-wal", "sqlite-shm", "sqlite.lock"];
         names.filter(|name| !own.contains(&name.as_str())).collect()
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -69,7 +58,7 @@ fn reject(database: &mut Database, text: &str, expected: &str) {
 
 #[test]
 fn a_full_disk_stops_the_node_and_is_no_refusal() {
-    let directory = Directory::new("full");
+    let directory = Directory::new();
     let mut database = directory.open();
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
     database.max_pages = Some(12);
@@ -86,17 +75,17 @@ fn a_full_disk_stops_the_node_and_is_no_refusal() {
 /// What is left of a copy would take the room that the next command needs, at every start.
 #[test]
 fn nothing_is_left_of_a_copy_that_failed() {
-    let directory = Directory::new("copies");
+    let directory = Directory::new();
     for left in ["sqlite.backup", "sqlite.backup-journal", "sqlite.restored"] {
-        fs::write(directory.0.join(left), "half").unwrap();
+        fs::write(directory.0.path().join(left), "half").unwrap();
     }
     let mut database = directory.open();
     assert_eq!(directory.copies(), [""; 0]);
 
     // An operator starts the same node twice.
-    let copy = directory.0.join("sqlite.restored");
+    let copy = directory.0.path().join("sqlite.restored");
     fs::write(&copy, "half").unwrap();
-    let twice = Database::open(&directory.0.join("sqlite"));
+    let twice = Database::open(&directory.0.path().join("sqlite"));
     assert!(twice.is_err_and(|error| error.to_string().contains("another process")));
     fs::remove_file(copy).unwrap();
 
@@ -128,7 +117,7 @@ fn nothing_is_left_of_a_copy_that_failed() {
     let empty = database.restore(std::iter::empty());
     assert_eq!(empty, Err("the snapshot lacks the table replica_applied"));
 
-    let other = Directory::new("copied");
+    let other = Directory::new();
     let mut copy = other.open();
     copy.restore(database.snapshot()).unwrap();
     assert_eq!(copy.applied(), Index(1));
@@ -137,7 +126,7 @@ fn nothing_is_left_of_a_copy_that_failed() {
 
 #[test]
 fn a_command_with_too_many_rows_is_refused_whole() {
-    let directory = Directory::new("rows");
+    let directory = Directory::new();
     let mut database = directory.open();
     let text = "CREATE TABLE t (x); INSERT INTO t VALUES (zeroblob(2000000)) RETURNING x";
     let refused = apply(&mut database, text).unwrap_err();
@@ -150,7 +139,7 @@ fn a_command_with_too_many_rows_is_refused_whole() {
 
 #[test]
 fn an_error_that_every_node_has_is_a_refusal() {
-    let directory = Directory::new("refused");
+    let directory = Directory::new();
     let mut database = directory.open();
     let tables = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE c (x); \
                   CREATE VIRTUAL TABLE words USING fts4 (x, content='c'); \
@@ -203,7 +192,7 @@ fn an_error_that_every_node_has_is_a_refusal() {
 /// A row that is ignored uses its rowid up all the same.
 #[test]
 fn a_table_without_a_rowid_left_refuses_rows_until_its_counter_is_deleted() {
-    let directory = Directory::new("rowids");
+    let directory = Directory::new();
     let mut database = directory.open();
     let bob = "INSERT INTO people (name) VALUES ('Bob')";
     for (text, refused) in [
@@ -232,7 +221,7 @@ fn a_table_without_a_rowid_left_refuses_rows_until_its_counter_is_deleted() {
 /// Each node is asked this about each call, on a thread with a stack of this size.
 #[test]
 fn a_text_with_many_statements_fits_on_the_stack() {
-    let directory = Directory::new("stack");
+    let directory = Directory::new();
     let mut database = directory.open();
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
     let is_read = move || {
@@ -252,8 +241,8 @@ fn a_text_with_many_statements_fits_on_the_stack() {
 /// Full-text tables prepare a PRAGMA of their own when a connection first uses them.
 #[test]
 fn a_node_that_was_started_again_answers_as_the_others_do() {
-    let directorys = [Directory::new("kept"), Directory::new("restarted")];
-    let mut nodes = directorys.each_ref().map(Directory::open);
+    let directories = [Directory::new(), Directory::new()];
+    let mut nodes = directories.each_ref().map(Directory::open);
     let first = "CREATE TABLE notes (text); CREATE VIRTUAL TABLE words USING fts5 (text); \
                  CREATE TRIGGER indexed AFTER INSERT ON notes BEGIN INSERT INTO words VALUES (new.text); END; \
                  INSERT INTO notes VALUES ('first word')";
@@ -262,7 +251,7 @@ fn a_node_that_was_started_again_answers_as_the_others_do() {
     }
     let [kept, restarted] = nodes;
     drop(restarted);
-    for mut node in [kept, directorys[1].open()] {
+    for mut node in [kept, directories[1].open()] {
         let second = "INSERT INTO notes VALUES ('second word')";
         assert_eq!(apply(&mut node, second), Ok(String::new()));
         let found = node.read(Index(2), b"SELECT text FROM words WHERE words MATCH 'word'");
@@ -284,7 +273,7 @@ fn a_node_that_was_started_again_answers_as_the_others_do() {
 
 #[test]
 fn a_trigger_can_be_dropped_right_after_its_creation() {
-    let directory = Directory::new("drop-trigger");
+    let directory = Directory::new();
     let database = &mut directory.open();
     accept(database, "CREATE TABLE t (x)", "");
     accept(database, "SELECT count(*) FROM t", "0");
@@ -301,7 +290,7 @@ fn a_trigger_can_be_dropped_right_after_its_creation() {
 /// `dump.sql` is the output of `.dump` in the `sqlite3` shell, version 3.40.1.
 #[test]
 fn a_dump_loads_completely_or_not_at_all() {
-    let directory = Directory::new("dump");
+    let directory = Directory::new();
     let database = &mut directory.open();
     let dump = include_str!("../../tests/dump.sql");
     reject(database, &dump.replace("COMMIT;", ""), "BEGIN and COMMIT");
@@ -343,7 +332,7 @@ fn a_dump_loads_completely_or_not_at_all() {
 
 #[test]
 fn empty_rows_are_returned() {
-    let directory = Directory::new("empty-rows");
+    let directory = Directory::new();
     let database = directory.open();
     for (query, expected) in [
         ("SELECT 1 WHERE 0", ""),
@@ -359,7 +348,7 @@ fn empty_rows_are_returned() {
 
 #[test]
 fn a_rejection_names_its_reason_and_its_statement() {
-    let directory = Directory::new("reasons");
+    let directory = Directory::new();
     let database = &mut directory.open();
     accept(
         database,
@@ -441,7 +430,7 @@ fn a_rejection_names_its_reason_and_its_statement() {
 
 #[test]
 fn ordinary_sql_works() {
-    let directory = Directory::new("ordinary");
+    let directory = Directory::new();
     let database = &mut directory.open();
     for (text, rows) in [
         (
@@ -503,7 +492,7 @@ fn ordinary_sql_works() {
 
 #[test]
 fn only_a_text_that_writes_enters_the_log() {
-    let directory = Directory::new("routing");
+    let directory = Directory::new();
     let database = directory.open();
     for text in [
         "",
@@ -530,7 +519,7 @@ fn only_a_text_that_writes_enters_the_log() {
 
 #[test]
 fn a_runaway_statement_is_stopped() {
-    let directory = Directory::new("runaway");
+    let directory = Directory::new();
     let database = &mut directory.open();
     database.command_steps = 100_000;
     accept(database, "CREATE TABLE t (x)", "");
@@ -559,7 +548,7 @@ fn a_runaway_statement_is_stopped() {
 
 #[test]
 fn a_failed_command_does_not_affect_its_batch() {
-    let directory = Directory::new("batch");
+    let directory = Directory::new();
     let mut database = directory.open();
     let schema = "CREATE TABLE t (x UNIQUE); CREATE TABLE parent (x PRIMARY KEY);
         CREATE TABLE child (x REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
@@ -596,7 +585,7 @@ fn a_failed_command_does_not_affect_its_batch() {
 
 #[test]
 fn the_owner_is_hidden_and_survives_a_restore() {
-    let directories = [Directory::new("owner-a"), Directory::new("owner-b")];
+    let directories = [Directory::new(), Directory::new()];
     let [mut a, mut b] = directories.each_ref().map(Directory::open);
     let owner = |database: &Database| database.on_disk().unwrap().owner;
     assert_eq!(owner(&a), None);
@@ -625,7 +614,7 @@ pub fn checksum_of(database: &Database) -> u64 {
 
 #[test]
 fn the_checksum_changes_with_the_content_but_not_with_the_owner_or_later_commands() {
-    let directory = Directory::new("checksum");
+    let directory = Directory::new();
     let mut database = directory.open();
     let tables = r#"CREATE TABLE "a""b" (x); CREATE TABLE keyed (k PRIMARY KEY, v) WITHOUT ROWID;
         CREATE VIRTUAL TABLE texts USING fts5(body); INSERT INTO "a""b" VALUES (1)"#;

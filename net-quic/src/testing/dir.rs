@@ -1,0 +1,145 @@
+//! The temporary directory of a test's cluster.
+
+use crate::{
+    ClusterCa, ClusterDir, Role,
+    node::{self, Durability, Settings},
+    processes::free_addresses,
+};
+use consensus_core::{ClusterId, DiskId, NodeId, runtime::Runnable, storage::wal};
+use std::{
+    fmt, fs,
+    net::SocketAddr,
+    ops::Deref,
+    path::{Path, PathBuf},
+};
+use tempfile::TempDir;
+
+/// Each node preallocates two segments. At the default size, many concurrent tests would fill the
+/// disk.
+const SEGMENT_BYTES: u64 = 1 << 20;
+
+const WRITABLE: &str = "the temporary directory is writable";
+
+/// A temporary [`ClusterDir`] with free loopback addresses, for a test that starts its nodes
+/// itself. [`TestCluster`](super::TestCluster) also runs the nodes.
+///
+/// The directory is removed on drop, so it must outlive the nodes.
+pub struct TestDir {
+    cluster: ClusterDir,
+    id: ClusterId,
+    authority: ClusterCa,
+    addresses: Vec<SocketAddr>,
+    path: PathBuf,
+    temp: TempDir,
+}
+
+impl fmt::Debug for TestDir {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TestDir").field(&self.cluster).finish()
+    }
+}
+
+impl Deref for TestDir {
+    type Target = ClusterDir;
+
+    fn deref(&self) -> &ClusterDir {
+        &self.cluster
+    }
+}
+
+impl TestDir {
+    /// Creates a cluster whose initial members are nodes 1 to `nodes`.
+    ///
+    /// # Panics
+    /// If the temporary directory cannot be written.
+    #[must_use]
+    pub fn new(nodes: u16) -> Self {
+        let temp = TempDir::with_prefix("test-cluster-").expect(WRITABLE);
+        let (path, addresses) = (temp.path().join("cluster"), free_addresses(nodes.into()));
+        let cluster = ClusterDir::open_or_create(&path, &addresses).expect(WRITABLE);
+        let client = cluster.identity(Role::Client).expect("it was just issued");
+        Self {
+            id: client.name().cluster,
+            authority: ClusterCa::load(&path).expect("it was just saved"),
+            cluster,
+            addresses,
+            path,
+            temp,
+        }
+    }
+
+    /// Like [`new`](Self::new), but each disk is [formatted](Self::format) on its own, so the
+    /// nodes learn each other's disk IDs only when they meet.
+    #[must_use]
+    pub fn formatted_separately(nodes: u16) -> Self {
+        let dir = Self::new(nodes);
+        for node in 1..=nodes {
+            dir.format(NodeId(node));
+        }
+        dir
+    }
+
+    /// Gives `node` a blank disk, in place of any that it has.
+    ///
+    /// # Panics
+    /// If the directory cannot be written.
+    pub fn format(&self, node: NodeId) -> DiskId {
+        let data = self.data(node);
+        if data.exists() {
+            fs::remove_dir_all(&data).expect(WRITABLE);
+        }
+        node::init(&data, self.id, node).expect(WRITABLE)
+    }
+
+    /// The cluster's ID.
+    #[must_use]
+    pub const fn id(&self) -> ClusterId {
+        self.id
+    }
+
+    /// The CA with which the cluster was created.
+    #[must_use]
+    pub const fn authority(&self) -> &ClusterCa {
+        &self.authority
+    }
+
+    /// The address of an initial member.
+    ///
+    /// # Panics
+    /// For any other node.
+    #[must_use]
+    pub fn address(&self, node: NodeId) -> SocketAddr {
+        self.addresses[usize::from(node.0) - 1]
+    }
+
+    /// The directory with the certificates and the nodes' data directories.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// A path beside the cluster's directory, for example for a backup. It is removed with it.
+    #[must_use]
+    pub fn scratch(&self, name: &str) -> PathBuf {
+        self.temp.path().join(name)
+    }
+
+    /// A node's [settings](ClusterDir::settings) with small log segments.
+    ///
+    /// # Panics
+    /// If its certificate cannot be read.
+    #[must_use]
+    pub fn small_settings<A: Runnable>(&self, node: NodeId) -> Settings<A> {
+        let settings = self.settings(node);
+        let mut settings =
+            settings.unwrap_or_else(|why| panic!("node {node}: {}", crate::explain(&why)));
+        settings.durability = Durability::Fsync {
+            dir: self.data(node),
+            options: wal::Options {
+                segment_bytes: SEGMENT_BYTES,
+                ..wal::Options::default()
+            },
+        };
+        settings
+    }
+}
