@@ -136,6 +136,9 @@ impl Simulation {
 
     /// Runs `test` on machine 0, which no fault affects, until it returns.
     ///
+    /// This machine also has a loopback address. A test that starts its nodes in its own process
+    /// therefore runs unchanged, but in virtual time.
+    ///
     /// # Panics
     /// Inside a tokio runtime: call it from a plain `#[test]`.
     pub fn run<T: 'static>(&self, test: impl AsyncFnOnce(World) -> T + 'static) -> Outcome<T> {

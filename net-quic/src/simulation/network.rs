@@ -2,6 +2,7 @@
 
 use super::{
     process::Context,
+    scheduler::TEST_MACHINE,
     state::{State, TICK, lock},
 };
 use crate::transport::socket::AlwaysReady;
@@ -169,7 +170,11 @@ struct Socket {
 
 impl Socket {
     fn bind(context: Arc<Context>, wanted: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let ip = ip_of(context.machine.id);
+        // Only the test's machine has a loopback address, so that these addresses are unique too.
+        let ip = match context.machine.id {
+            TEST_MACHINE if wanted.ip().is_loopback() => wanted.ip(),
+            machine => ip_of(machine),
+        };
         if wanted.ip() != ip && !wanted.ip().is_unspecified() {
             return Err(ErrorKind::AddrNotAvailable.into());
         }

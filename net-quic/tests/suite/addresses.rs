@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    Echo, Message, Node, PATIENCE, authority, client, config, node, raw, start, until,
+    Echo, Message, Node, PATIENCE, authority, client, config, in_virtual_time, node, raw, start,
+    until,
 };
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, service::Answer};
@@ -215,30 +216,32 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
 }
 
 /// The node with the lower ID cannot dial this one, which is behind a NAT.
-#[tokio::test]
-async fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace_it() {
-    let ca = authority();
-    let names = Names::default();
-    let young = |id| {
-        let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
-        // The replacement has a quarter of this time to be established.
-        settings.limits.connection_age = Duration::from_secs(3);
-        start(settings)
-    };
-    let (mut one, two) = (young(1), young(2));
-    names.set("one", &[one.address]);
-    two.endpoint.set_resolver(Arc::new(names.clone()));
-    two.endpoint.set_hosts([(NodeId(1), host("one:7"))].into());
-    two.connected_to(1).await;
-    // Dialing port 0 fails immediately.
-    names.set("one", &[([127, 0, 0, 1], 0).into()]);
-    until("an attempt to replace it has failed", || {
-        two.count(Counter::HandshakeFailed) > 0
-    })
-    .await;
-    names.set("one", &[one.address]);
-    until("it is replaced", || one.count(Counter::PeersConnected) >= 2).await;
-    assert!(one.lost.try_recv().is_err());
+#[test]
+fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace_it() {
+    in_virtual_time(async {
+        let ca = authority();
+        let names = Names::default();
+        let young = |id| {
+            let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
+            // The replacement has a quarter of this time to be established.
+            settings.limits.connection_age = Duration::from_secs(3);
+            start(settings)
+        };
+        let (mut one, two) = (young(1), young(2));
+        names.set("one", &[one.address]);
+        two.endpoint.set_resolver(Arc::new(names.clone()));
+        two.endpoint.set_hosts([(NodeId(1), host("one:7"))].into());
+        two.connected_to(1).await;
+        // Dialing port 0 fails immediately.
+        names.set("one", &[([127, 0, 0, 1], 0).into()]);
+        until("an attempt to replace it has failed", || {
+            two.count(Counter::HandshakeFailed) > 0
+        })
+        .await;
+        names.set("one", &[one.address]);
+        until("it is replaced", || one.count(Counter::PeersConnected) >= 2).await;
+        assert!(one.lost.try_recv().is_err());
+    });
 }
 
 /// `localhost` often has both. A failed handshake would send the operator looking for a bad

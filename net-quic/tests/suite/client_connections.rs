@@ -1,7 +1,7 @@
 //! Client connections: why a node rejects one, and how it closes one.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, PATIENCE, authority, config, start};
+use crate::cluster::{Echo, PATIENCE, authority, config, in_virtual_time, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -33,69 +33,74 @@ async fn a_client_that_is_turned_away_learns_why() {
 
 /// Another node keeps redirecting it to the leader. It must back off and report the rejection,
 /// instead of making hundreds of handshakes and reporting that no leader is known.
-#[tokio::test]
-async fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press_it() {
-    struct Follows;
-    impl Gateway for Follows {
-        async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
-            Answer::Refused(Refusal::NotLeader(Some(NodeId(3))))
+#[test]
+fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press_it() {
+    in_virtual_time(async {
+        struct Follows;
+        impl Gateway for Follows {
+            async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
+                Answer::Refused(Refusal::NotLeader(Some(NodeId(3))))
+            }
         }
-    }
-    let ca = authority();
-    let one = start(config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1));
-    one.endpoint.serve(Follows, String::new);
-    let mut settings = config(ca.issue(Role::Node(NodeId(3))).unwrap(), 3, 1);
-    settings.limits.clients_of_one = 1;
-    let three = start(settings);
-    three.endpoint.serve(Echo, String::new);
-    let identity = ca.issue(Role::Client).unwrap();
-    let addresses = [(NodeId(1), one.address), (NodeId(3), three.address)];
-    let connect = || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
-    let (first, second) = (connect(), connect());
-    first.inspect(NodeId(3), PATIENCE).await.unwrap();
-    let time = Duration::from_secs(2);
-    let refused = loop {
-        let call = second.call(ClientId(1), Sequence(1), Bytes::new(), time);
-        match call.await {
-            // The timeout expired while node 1 had the request.
-            Err(CallError::Timeout) => {}
-            ended => break ended.unwrap_err().to_string(),
-        }
-    };
-    assert!(refused.starts_with("node 3 cannot be reached"), "{refused}");
-    let why = "too many clients with this certificate";
-    assert!(refused.contains(why), "{refused}");
-    let handshakes = three.count(Counter::ClientsRefused);
-    assert!((1..40).contains(&handshakes), "{handshakes}");
+        let ca = authority();
+        let one = start(config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1));
+        one.endpoint.serve(Follows, String::new);
+        let mut settings = config(ca.issue(Role::Node(NodeId(3))).unwrap(), 3, 1);
+        settings.limits.clients_of_one = 1;
+        let three = start(settings);
+        three.endpoint.serve(Echo, String::new);
+        let identity = ca.issue(Role::Client).unwrap();
+        let addresses = [(NodeId(1), one.address), (NodeId(3), three.address)];
+        let connect =
+            || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
+        let (first, second) = (connect(), connect());
+        first.inspect(NodeId(3), PATIENCE).await.unwrap();
+        let time = Duration::from_secs(2);
+        let refused = loop {
+            let call = second.call(ClientId(1), Sequence(1), Bytes::new(), time);
+            match call.await {
+                // The timeout expired while node 1 had the request.
+                Err(CallError::Timeout) => {}
+                ended => break ended.unwrap_err().to_string(),
+            }
+        };
+        assert!(refused.starts_with("node 3 cannot be reached"), "{refused}");
+        let why = "too many clients with this certificate";
+        assert!(refused.contains(why), "{refused}");
+        let handshakes = three.count(Counter::ClientsRefused);
+        assert!((1..40).contains(&handshakes), "{handshakes}");
+    });
 }
 
 /// A client may have a higher `connection_age` than the node.
-#[tokio::test]
-async fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
-    struct Slow;
-    impl Gateway for Slow {
-        async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            Answer::Done(Bytes::new())
+#[test]
+fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
+    in_virtual_time(async {
+        struct Slow;
+        impl Gateway for Slow {
+            async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                Answer::Done(Bytes::new())
+            }
         }
-    }
-    let ca = authority();
-    let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
-    // The node closes a connection at twice this age even with requests in flight, so allow for a
-    // busy machine.
-    settings.limits.connection_age = Duration::from_secs(2);
-    let one = start(settings);
-    one.endpoint.serve(Slow, String::new);
-    let limits = Limits {
-        connection_age: Duration::MAX,
-        ..Limits::default()
-    };
-    let (addresses, identity) = ([(NodeId(1), one.address)], ca.issue(Role::Client).unwrap());
-    let client = Client::connect(addresses.into(), &identity, limits, None).unwrap();
-    let since = Instant::now();
-    while one.count(Counter::ClientsConnected) < 2 {
-        assert!(since.elapsed() < PATIENCE, "it never ends");
-        let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE);
-        assert_eq!(call.await, Ok(Answer::Done(Bytes::new())));
-    }
+        let ca = authority();
+        let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
+        // The node closes a connection at twice this age even with requests in flight, so allow for a
+        // busy machine.
+        settings.limits.connection_age = Duration::from_secs(2);
+        let one = start(settings);
+        one.endpoint.serve(Slow, String::new);
+        let limits = Limits {
+            connection_age: Duration::MAX,
+            ..Limits::default()
+        };
+        let (addresses, identity) = ([(NodeId(1), one.address)], ca.issue(Role::Client).unwrap());
+        let client = Client::connect(addresses.into(), &identity, limits, None).unwrap();
+        let since = tokio::time::Instant::now();
+        while one.count(Counter::ClientsConnected) < 2 {
+            assert!(since.elapsed() < PATIENCE, "it never ends");
+            let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE);
+            assert_eq!(call.await, Ok(Answer::Done(Bytes::new())));
+        }
+    });
 }

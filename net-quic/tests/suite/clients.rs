@@ -1,7 +1,9 @@
 //! Client requests: concurrency, routing, and what a client may conclude when there is no response.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{CLUSTER, Echo, Node, PATIENCE, authority, client, config, node, start};
+use crate::cluster::{
+    CLUSTER, Echo, Node, PATIENCE, authority, client, config, in_virtual_time, node, start,
+};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -237,55 +239,59 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
 }
 
 /// The other nodes would only redirect the client, and all its other callers, back to this one.
-#[tokio::test]
-async fn a_node_that_answers_others_is_not_left_because_one_call_takes_long() {
-    let ca = authority();
-    let (one, two) = (serving(&ca, 1), serving(&ca, 2));
-    let client = client(&ca, Role::Client, &[&one, &two]);
-    let call = |body: &'static [u8], patience| {
-        client.call(ClientId(1), Sequence(1), Bytes::from_static(body), patience)
-    };
-    assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
-    let others = async {
-        loop {
-            assert_eq!(call(b"other", PATIENCE).await, Ok(done(1, b"other")));
+#[test]
+fn a_node_that_answers_others_is_not_left_because_one_call_takes_long() {
+    in_virtual_time(async {
+        let ca = authority();
+        let (one, two) = (serving(&ca, 1), serving(&ca, 2));
+        let client = client(&ca, Role::Client, &[&one, &two]);
+        let call = |body: &'static [u8], patience| {
+            client.call(ClientId(1), Sequence(1), Bytes::from_static(body), patience)
+        };
+        assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
+        let others = async {
+            loop {
+                assert_eq!(call(b"other", PATIENCE).await, Ok(done(1, b"other")));
+            }
+        };
+        tokio::select! {
+            slow = call(b"never", 60 * SHORT) => assert_eq!(slow, Err(CallError::Timeout)),
+            () = others => {}
         }
-    };
-    tokio::select! {
-        slow = call(b"never", 60 * SHORT) => assert_eq!(slow, Err(CallError::Timeout)),
-        () = others => {}
-    }
-    assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
-    assert_eq!(two.count(Counter::Calls), 0);
-    // No other caller gets a response either, so the node may be down.
-    assert_eq!(call(b"never", SHORT).await, Err(CallError::Timeout));
-    assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
-    assert_eq!(two.count(Counter::Calls), 1);
+        assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
+        assert_eq!(two.count(Counter::Calls), 0);
+        // No other caller gets a response either, so the node may be down.
+        assert_eq!(call(b"never", SHORT).await, Err(CallError::Timeout));
+        assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
+        assert_eq!(two.count(Counter::Calls), 1);
+    });
 }
 
 /// `Unknown` would make the caller retry in the expired session.
-#[tokio::test]
-async fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
-    /// Opens one session, expires it, and ignores requests for another.
-    struct Forgetful(AtomicUsize);
-    impl Gateway for Forgetful {
-        async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
-            match sequence {
-                Sequence(0) if self.0.fetch_add(1, SeqCst) > 0 => std::future::pending().await,
-                Sequence(0) => Answer::Done(Bytes::new()),
-                _ => Answer::Refused(Refusal::SessionExpired),
+#[test]
+fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
+    in_virtual_time(async {
+        /// Opens one session, expires it, and ignores requests for another.
+        struct Forgetful(AtomicUsize);
+        impl Gateway for Forgetful {
+            async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
+                match sequence {
+                    Sequence(0) if self.0.fetch_add(1, SeqCst) > 0 => std::future::pending().await,
+                    Sequence(0) => Answer::Done(Bytes::new()),
+                    _ => Answer::Refused(Refusal::SessionExpired),
+                }
             }
         }
-    }
-    let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint
-        .serve(Forgetful(AtomicUsize::new(0)), String::new);
-    let client = client(&ca, Role::Client, &[&one]);
-    let sessions = client.session_pool(Duration::from_secs(2));
-    let called = sessions.session().await.unwrap().call("a command").await;
-    let refused = SessionError::Refused(Refusal::NotLeader(None)).to_string();
-    assert_eq!(called.unwrap_err().to_string(), refused);
+        let ca = authority();
+        let one = node(&ca, 1, 1);
+        one.endpoint
+            .serve(Forgetful(AtomicUsize::new(0)), String::new);
+        let client = client(&ca, Role::Client, &[&one]);
+        let sessions = client.session_pool(Duration::from_secs(2));
+        let called = sessions.session().await.unwrap().call("a command").await;
+        let refused = SessionError::Refused(Refusal::NotLeader(None)).to_string();
+        assert_eq!(called.unwrap_err().to_string(), refused);
+    });
 }
 
 #[tokio::test]
@@ -392,28 +398,30 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
     assert_eq!(most.load(SeqCst), 8);
 }
 
-#[tokio::test]
-async fn an_operator_isolates_a_node_and_heals_it_again() {
-    let ca = authority();
-    let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
-    let mut settings = config(identity, 1, 1);
-    settings.link = Some(LinkControl::new(1));
-    settings.limits.idle_timeout = Duration::from_secs(2);
-    settings.limits.keep_alive = Duration::from_millis(400);
-    let (mut one, two) = (start(settings), node(&ca, 2, 1));
-    one.endpoint.serve(Echo, String::new);
-    crate::cluster::introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    let operator = client(&ca, Role::Operator, &[&one]);
-    operator.link(NodeId(1), "isolate", PATIENCE).await.unwrap();
-    assert_eq!(one.loses().await, NodeId(2));
-    let error = operator
-        .link(NodeId(1), "lag 2", PATIENCE)
-        .await
-        .unwrap_err();
-    assert!(error.to_string().contains("known are cut"), "{error}");
-    operator.link(NodeId(1), "heal", PATIENCE).await.unwrap();
-    one.connected_to(2).await;
+#[test]
+fn an_operator_isolates_a_node_and_heals_it_again() {
+    in_virtual_time(async {
+        let ca = authority();
+        let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
+        let mut settings = config(identity, 1, 1);
+        settings.link = Some(LinkControl::new(1));
+        settings.limits.idle_timeout = Duration::from_secs(2);
+        settings.limits.keep_alive = Duration::from_millis(400);
+        let (mut one, two) = (start(settings), node(&ca, 2, 1));
+        one.endpoint.serve(Echo, String::new);
+        crate::cluster::introduce(&[&one, &two]);
+        one.connected_to(2).await;
+        let operator = client(&ca, Role::Operator, &[&one]);
+        operator.link(NodeId(1), "isolate", PATIENCE).await.unwrap();
+        assert_eq!(one.loses().await, NodeId(2));
+        let error = operator
+            .link(NodeId(1), "lag 2", PATIENCE)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("known are cut"), "{error}");
+        operator.link(NodeId(1), "heal", PATIENCE).await.unwrap();
+        one.connected_to(2).await;
+    });
 }
 
 /// A client's certificate names its cluster, and it sends no requests to a node of another.

@@ -1,10 +1,11 @@
 //! `ClusterDir`: certificate renewal, and less common ways to start nodes.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{PATIENCE, in_virtual_time, until};
 use bytes::Bytes;
 use consensus_core::{
-    Index, NodeId, StateMachine, runtime::Runnable, service::Answer, service::replicated_log,
+    Index, NodeId, StateMachine, platform::wall_clock, runtime::Runnable, service::Answer,
+    service::replicated_log,
 };
 use net_quic::{
     ClusterCa, ClusterDir, HostAddress, Role,
@@ -209,29 +210,28 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
 }
 
 /// Node 1 has custom settings, node 2 is a host, and an operator queries both.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
-    let cluster = TestDir::new(2);
-    let valid = Duration::from_secs(8);
-    renew(&cluster, &["node-1", "node-2", "operator"], valid);
-    let ended = SystemTime::now() + valid + Duration::from_secs(1);
-    // Hide the CA's key, so that the certificates are not renewed before the start.
-    let (key, away) = (cluster.path().join("ca.key"), cluster.path().join("away"));
-    fs::rename(&key, &away).unwrap();
-    let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
-    let one = cluster.start_with(settings, cluster.log_limits(), Count::default());
-    let _one = one.await.unwrap();
-    let settings = cluster.host_settings(NodeId(2)).unwrap();
-    let _two = cluster.start_host(settings).await.unwrap();
-    let operator = cluster.operator().unwrap();
-    fs::rename(&away, &key).unwrap();
-    until("the first certificates have ended", || {
-        SystemTime::now() > ended
-    })
-    .await;
-    for node in [1, 2] {
-        operator.inspect(NodeId(node), PATIENCE).await.unwrap();
-    }
+#[test]
+fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(2);
+        let valid = Duration::from_secs(8);
+        renew(&cluster, &["node-1", "node-2", "operator"], valid);
+        let ended = wall_clock() + valid + Duration::from_secs(1);
+        // Hide the CA's key, so that the certificates are not renewed before the start.
+        let (key, away) = (cluster.path().join("ca.key"), cluster.path().join("away"));
+        fs::rename(&key, &away).unwrap();
+        let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
+        let one = cluster.start_with(settings, cluster.log_limits(), Count::default());
+        let _one = one.await.unwrap();
+        let settings = cluster.host_settings(NodeId(2)).unwrap();
+        let _two = cluster.start_host(settings).await.unwrap();
+        let operator = cluster.operator().unwrap();
+        fs::rename(&away, &key).unwrap();
+        until("the first certificates have ended", || wall_clock() > ended).await;
+        for node in [1, 2] {
+            operator.inspect(NodeId(node), PATIENCE).await.unwrap();
+        }
+    });
 }
 
 /// The directory is as `cargo xtask certs DIR --replace operator` leaves it.

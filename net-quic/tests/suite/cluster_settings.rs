@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cluster::{PATIENCE, until},
+    cluster::{PATIENCE, in_virtual_time, until},
     groups::hosts::{FOUNDERS, Hosts, Sum, add, session},
 };
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
@@ -102,22 +102,26 @@ async fn leases_change_in_two_rounds<A: LogProtocol>(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
-    let with = |percent| raft::Options {
-        lease_percent: Some(percent),
-        ..Default::default()
-    };
-    leases_change_in_two_rounds::<Raft>("`leases`", with(0), with(80)).await;
+#[test]
+fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
+    in_virtual_time(async {
+        let with = |percent| raft::Options {
+            lease_percent: Some(percent),
+            ..Default::default()
+        };
+        leases_change_in_two_rounds::<Raft>("`leases`", with(0), with(80)).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
-    let with = |millis| multipaxos::Options {
-        lease: Some(Duration::from_millis(millis)),
-        ..Default::default()
-    };
-    leases_change_in_two_rounds::<MultiPaxos>("`lease`", with(0), with(200)).await;
+#[test]
+fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
+    in_virtual_time(async {
+        let with = |millis| multipaxos::Options {
+            lease: Some(Duration::from_millis(millis)),
+            ..Default::default()
+        };
+        leases_change_in_two_rounds::<MultiPaxos>("`lease`", with(0), with(200)).await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

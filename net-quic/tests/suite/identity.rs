@@ -3,7 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Message, Node, PATIENCE, authority, client, config, introduce, node,
+    CLUSTER, Echo, Message, Node, PATIENCE, authority, client, config, in_virtual_time, introduce,
+    node,
     raw::{self, CLIENT, Hello, PEER, Raw},
     start, until,
 };
@@ -506,22 +507,24 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
 }
 
 /// The node with the lower ID cannot dial this one, for example because of a firewall.
-#[tokio::test]
-async fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
-    let ca = authority();
-    let young = |id| {
-        let mut settings = config(node_identity(&ca, id), id, 1);
-        // The replacement has a quarter of this time to be established.
-        settings.limits.connection_age = Duration::from_secs(2);
-        start(settings)
-    };
-    let (mut one, two) = (young(1), young(2));
-    two.endpoint.set_members([(NodeId(1), one.address)].into());
-    until("it was replaced twice", || {
-        one.count(Counter::PeersConnected) >= 3
-    })
-    .await;
-    assert!(one.lost.try_recv().is_err());
+#[test]
+fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
+    in_virtual_time(async {
+        let ca = authority();
+        let young = |id| {
+            let mut settings = config(node_identity(&ca, id), id, 1);
+            // The replacement has a quarter of this time to be established.
+            settings.limits.connection_age = Duration::from_secs(2);
+            start(settings)
+        };
+        let (mut one, two) = (young(1), young(2));
+        two.endpoint.set_members([(NodeId(1), one.address)].into());
+        until("it was replaced twice", || {
+            one.count(Counter::PeersConnected) >= 3
+        })
+        .await;
+        assert!(one.lost.try_recv().is_err());
+    });
 }
 
 /// Only operators change links.

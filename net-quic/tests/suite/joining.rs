@@ -2,9 +2,9 @@
 //! lost disk.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, PATIENCE, made, until};
+use crate::cluster::{Everything, PATIENCE, in_virtual_time, made, until};
 use consensus_core::{
-    NodeId,
+    NodeId, platform,
     runtime::{ManageError, Management as _},
     service::replicated_log::Limits,
 };
@@ -39,49 +39,53 @@ async fn found(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
     started.await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
-    let cluster = TestDir::new(3);
-    let address = free_addresses(1)[0];
-    let join = || {
-        let (machine, timeout) = (Everything::default(), Duration::from_secs(2));
-        cluster.join::<Raft, _>(NodeId(4), address, machine, timeout)
-    };
-    // No node is up yet. The next attempt finds the disk and the port free.
-    let alone = join().await;
-    assert!(matches!(alone, Err(JoinError::Manage { .. })), "{alone:?}");
+#[test]
+fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(3);
+        let address = free_addresses(1)[0];
+        let join = || {
+            let (machine, timeout) = (Everything::default(), Duration::from_secs(2));
+            cluster.join::<Raft, _>(NodeId(4), address, machine, timeout)
+        };
+        // No node is up yet. The next attempt finds the disk and the port free.
+        let alone = join().await;
+        assert!(matches!(alone, Err(JoinError::Manage { .. })), "{alone:?}");
 
-    let founders = [
-        found(&cluster, 1).await,
-        found(&cluster, 2).await,
-        found(&cluster, 3).await,
-    ];
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
-    for number in 0..64 {
-        session.call(vec![number; 64 << 10]).await.unwrap();
-    }
-    // A node that falls behind on a busy machine receives the leader's snapshot instead of taking
-    // its own.
-    until("every founder has a snapshot", || {
-        let mut snapshots = founders.iter().map(|node| node.snapshots());
-        snapshots.all(|snapshots| snapshots.kept + snapshots.received > 0)
-    })
-    .await;
-    let four = join().await.unwrap();
-    assert_eq!(four.snapshots().received, 1);
-    let failed = founders.iter().map(|node| node.snapshots().failed);
-    assert_eq!(
-        failed.sum::<u64>(),
-        0,
-        "it goes on over the next connection"
-    );
-    drop((founders, four));
+        let founders = [
+            found(&cluster, 1).await,
+            found(&cluster, 2).await,
+            found(&cluster, 3).await,
+        ];
+        let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+        for number in 0..64 {
+            session.call(vec![number; 64 << 10]).await.unwrap();
+        }
+        // A node that falls behind on a busy machine receives the leader's snapshot instead of taking
+        // its own.
+        until("every founder has a snapshot", || {
+            let mut snapshots = founders.iter().map(|node| node.snapshots());
+            snapshots.all(|snapshots| snapshots.kept + snapshots.received > 0)
+        })
+        .await;
+        let four = join().await.unwrap();
+        assert_eq!(four.snapshots().received, 1);
+        let failed = founders.iter().map(|node| node.snapshots().failed);
+        assert_eq!(
+            failed.sum::<u64>(),
+            0,
+            "it goes on over the next connection"
+        );
+        drop((founders, four));
+    });
 }
 
 async fn stop(node: ReplicaNode<Raft>) {
     let address = node.address();
     node.shutdown().await.unwrap();
-    drop(UdpSocket::bind(address).expect("its address is free at once"));
+    if platform::simulated().is_none() {
+        drop(UdpSocket::bind(address).expect("its address is free immediately"));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,103 +122,108 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
 }
 
 /// Otherwise clients on other machines would dial its old address when it leads.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_group_names_the_new_address_of_a_member_that_has_moved() {
-    let cluster = TestDir::new(1);
-    let addresses = [vec![cluster.address(NodeId(1))], free_addresses(3)].concat();
-    let dir = cluster.path();
-    let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
-    let one = one.await.unwrap();
-    let two = NodeId(2);
-    let join = |address| cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
-    let named = || address_of(one.group().unwrap().member(two).unwrap());
-    stop(join(addresses[1]).await.unwrap()).await;
-    assert_eq!(named(), Some(addresses[1]));
-    stop(join(addresses[2]).await.unwrap()).await;
-    assert_eq!(named(), Some(addresses[2]));
+#[test]
+fn the_group_names_the_new_address_of_a_member_that_has_moved() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(1);
+        let addresses = [vec![cluster.address(NodeId(1))], free_addresses(3)].concat();
+        let dir = cluster.path();
+        let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+        let one = one.await.unwrap();
+        let two = NodeId(2);
+        let join = |address| cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
+        let named = || address_of(one.group().unwrap().member(two).unwrap());
+        stop(join(addresses[1]).await.unwrap()).await;
+        assert_eq!(named(), Some(addresses[1]));
+        stop(join(addresses[2]).await.unwrap()).await;
+        assert_eq!(named(), Some(addresses[2]));
 
-    // Without the operator's key it still runs at its new address, and the next call updates the
-    // log.
-    let (key, away) = (dir.join("operator.key"), dir.join("away"));
-    fs::rename(&key, &away).unwrap();
-    stop(join(addresses[3]).await.unwrap()).await;
-    let running = cluster.start::<Raft, _>(two, Everything::default()).await;
-    let running = running.unwrap();
-    assert_eq!(running.address(), addresses[3]);
-    stop(running).await;
-    assert_eq!(named(), Some(addresses[2]));
-    fs::rename(&away, &key).unwrap();
-    let running = join(addresses[3]).await.unwrap();
-    assert_eq!(named(), Some(addresses[3]));
-    drop((one, running));
+        // Without the operator's key it still runs at its new address, and the next call updates the
+        // log.
+        let (key, away) = (dir.join("operator.key"), dir.join("away"));
+        fs::rename(&key, &away).unwrap();
+        stop(join(addresses[3]).await.unwrap()).await;
+        let running = cluster.start::<Raft, _>(two, Everything::default()).await;
+        let running = running.unwrap();
+        assert_eq!(running.address(), addresses[3]);
+        stop(running).await;
+        assert_eq!(named(), Some(addresses[2]));
+        fs::rename(&away, &key).unwrap();
+        let running = join(addresses[3]).await.unwrap();
+        assert_eq!(named(), Some(addresses[3]));
+        drop((one, running));
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk() {
-    let cluster = TestDir::new(3);
-    let address = free_addresses(1)[0];
-    let dir = cluster.path();
-    let mut founders = Vec::new();
-    for id in 1..=3 {
-        let started = cluster.start::<Raft, _>(NodeId(id), Everything::default());
-        founders.push(started.await.unwrap());
-    }
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
-    session.call("first").await.unwrap();
+#[test]
+fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(3);
+        let address = free_addresses(1)[0];
+        let dir = cluster.path();
+        let mut founders = Vec::new();
+        for id in 1..=3 {
+            let started = cluster.start::<Raft, _>(NodeId(id), Everything::default());
+            founders.push(started.await.unwrap());
+        }
+        let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+        session.call("first").await.unwrap();
 
-    // The certificate was written, but its key was not.
-    let four = NodeId(4);
-    let (certificate, key) = (dir.join("node-4.pem"), dir.join("node-4.key"));
-    let issued = ClusterCa::load(dir).unwrap().issue(Role::Node(four));
-    issued.unwrap().save(&certificate, &key).unwrap();
-    fs::remove_file(&key).unwrap();
-    let join = |node, address: SocketAddr, timeout| {
-        cluster.join::<Raft, _>(node, address, Everything::default(), timeout)
-    };
-    stop(join(four, address, PATIENCE).await.unwrap()).await;
-
-    // The group added the node, but the `.joined` file was not written.
-    fs::remove_file(dir.join("node-4.joined")).unwrap();
-    let running = join(four, address, PATIENCE).await.unwrap();
-    assert!(running.group().unwrap().is_voter(four));
-    stop(running).await;
-
-    // From now on it starts like any other node.
-    let running = cluster.start::<Raft, _>(four, Everything::default()).await;
-    let running = running.unwrap();
-    assert_eq!(running.address(), address);
-    stop(running).await;
-
-    // Its disk is lost, and a new one does not have its promises.
-    fs::remove_dir_all(cluster.data(four)).unwrap();
-    for _ in 0..2 {
-        let refused = join(four, address, Duration::from_secs(5)).await;
-        let is_refused = |refused: &_| {
-            matches!(refused, Err(JoinError::Manage { source, .. })
-                if *source == ManageError::Impossible)
+        // The certificate was written, but its key was not.
+        let four = NodeId(4);
+        let (certificate, key) = (dir.join("node-4.pem"), dir.join("node-4.key"));
+        let issued = ClusterCa::load(dir).unwrap().issue(Role::Node(four));
+        issued.unwrap().save(&certificate, &key).unwrap();
+        fs::remove_file(&key).unwrap();
+        let join = |node, address: SocketAddr, timeout| {
+            cluster.join::<Raft, _>(node, address, Everything::default(), timeout)
         };
-        assert!(is_refused(&refused), "{refused:?}");
-        until("the port is free", || UdpSocket::bind(address).is_ok()).await;
-    }
-    let refused = cluster.start::<Raft, _>(four, Everything::default()).await;
-    assert!(
-        matches!(refused, Err(StartError::Members { .. })),
-        "{refused:?}"
-    );
+        stop(join(four, address, PATIENCE).await.unwrap()).await;
 
-    // A node with a new ID replaces one whose disk is lost, even an initial member.
-    let operator = cluster.operator().unwrap();
-    made(|left| operator.remove(four, left)).await;
-    let two = founders.remove(1);
-    let vacated = two.address();
-    stop(two).await;
-    fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
-    made(|left| operator.remove(NodeId(2), left)).await;
-    let five = join(NodeId(5), vacated, PATIENCE).await.unwrap();
-    stop(founders.remove(1)).await;
-    session.call("second").await.unwrap();
-    assert!(five.group().unwrap().is_voter(NodeId(5)));
-    drop((founders, five));
+        // The group added the node, but the `.joined` file was not written.
+        fs::remove_file(dir.join("node-4.joined")).unwrap();
+        let running = join(four, address, PATIENCE).await.unwrap();
+        assert!(running.group().unwrap().is_voter(four));
+        stop(running).await;
+
+        // From now on it starts like any other node.
+        let running = cluster.start::<Raft, _>(four, Everything::default()).await;
+        let running = running.unwrap();
+        assert_eq!(running.address(), address);
+        stop(running).await;
+
+        // Its disk is lost, and a new one does not have its promises.
+        fs::remove_dir_all(cluster.data(four)).unwrap();
+        for _ in 0..2 {
+            let refused = join(four, address, Duration::from_secs(5)).await;
+            let is_refused = |refused: &_| {
+                matches!(refused, Err(JoinError::Manage { source, .. })
+                if *source == ManageError::Impossible)
+            };
+            assert!(is_refused(&refused), "{refused:?}");
+            // The failed node releases its port asynchronously.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let refused = cluster.start::<Raft, _>(four, Everything::default()).await;
+        assert!(
+            matches!(refused, Err(StartError::Members { .. })),
+            "{refused:?}"
+        );
+
+        // A node with a new ID replaces one whose disk is lost, even an initial member.
+        let operator = cluster.operator().unwrap();
+        made(|left| operator.remove(four, left)).await;
+        let two = founders.remove(1);
+        let vacated = two.address();
+        stop(two).await;
+        fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
+        made(|left| operator.remove(NodeId(2), left)).await;
+        let five = join(NodeId(5), vacated, PATIENCE).await.unwrap();
+        stop(founders.remove(1)).await;
+        session.call("second").await.unwrap();
+        assert!(five.group().unwrap().is_voter(NodeId(5)));
+        drop((founders, five));
+    });
 }
 
 /// The blank disk would start as the initial member's, and serve an empty state.
@@ -269,32 +278,34 @@ async fn a_node_joins_only_where_others_reach_it() {
 }
 
 /// A start without the disk must not turn the node into a new one, which only an operator can add.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
-    let cluster = TestDir::new(1);
-    let address = free_addresses(1)[0];
-    let dir = cluster.path();
-    let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
-    let one = one.await.unwrap();
-    let two = NodeId(2);
-    let join = || cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
-    stop(join().await.unwrap()).await;
+#[test]
+fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(1);
+        let address = free_addresses(1)[0];
+        let dir = cluster.path();
+        let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+        let one = one.await.unwrap();
+        let two = NodeId(2);
+        let join = || cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
+        stop(join().await.unwrap()).await;
 
-    let (data, disk) = (cluster.data(two), dir.join("disk"));
-    fs::rename(&data, dir.join("away")).unwrap();
-    symlink(disk.join("data-2"), &data).unwrap();
-    let refused = join().await;
-    assert!(
-        matches!(refused, Err(JoinError::NotMounted { .. })),
-        "{refused:?}"
-    );
+        let (data, disk) = (cluster.data(two), dir.join("disk"));
+        fs::rename(&data, dir.join("away")).unwrap();
+        symlink(disk.join("data-2"), &data).unwrap();
+        let refused = join().await;
+        assert!(
+            matches!(refused, Err(JoinError::NotMounted { .. })),
+            "{refused:?}"
+        );
 
-    fs::create_dir(&disk).unwrap();
-    fs::rename(dir.join("away"), disk.join("data-2")).unwrap();
-    // These files are needed only for the first start.
-    for file in ["operator.pem", "operator.key"] {
-        fs::remove_file(dir.join(file)).unwrap();
-    }
-    let running = join().await.unwrap();
-    drop((one, running));
+        fs::create_dir(&disk).unwrap();
+        fs::rename(dir.join("away"), disk.join("data-2")).unwrap();
+        // These files are needed only for the first start.
+        for file in ["operator.pem", "operator.key"] {
+            fs::remove_file(dir.join(file)).unwrap();
+        }
+        let running = join().await.unwrap();
+        drop((one, running));
+    });
 }

@@ -1,7 +1,9 @@
 //! Peers with faulty links, slow readers and different versions.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{GROUP, Message, Node, authority, config, introduce, node, start, until};
+use crate::cluster::{
+    GROUP, Message, Node, authority, config, in_virtual_time, introduce, node, start, until,
+};
 use bytes::Bytes;
 use consensus_core::{NodeId, contract::replicated_log::Membership, runtime::Transport};
 use net_quic::{ClusterCa, Counter, Endpoint, EndpointConfig, Inbound, LinkControl, Role, Stats};
@@ -67,16 +69,18 @@ async fn a_delay_is_at_least_what_was_asked_for() {
 }
 
 /// N6, N7: both ends detect a cut link, and reconnect when it heals.
-#[tokio::test]
-async fn a_cut_is_noticed_and_a_healed_link_is_used_again() {
-    let ca = authority();
-    // Run them concurrently, because each waits for the idle timeout.
-    tokio::join!(
-        cut_and_healed(&ca, "cut 2"),
-        cut_and_healed(&ca, "cut 2 in"),
-        cut_and_healed(&ca, "cut 2 out"),
-        cut_and_healed(&ca, "isolate"),
-    );
+#[test]
+fn a_cut_is_noticed_and_a_healed_link_is_used_again() {
+    in_virtual_time(async {
+        let ca = authority();
+        // Run them concurrently, because each waits for the idle timeout.
+        tokio::join!(
+            cut_and_healed(&ca, "cut 2"),
+            cut_and_healed(&ca, "cut 2 in"),
+            cut_and_healed(&ca, "cut 2 out"),
+            cut_and_healed(&ca, "isolate"),
+        );
+    });
 }
 
 async fn cut_and_healed(ca: &ClusterCa, command: &str) {

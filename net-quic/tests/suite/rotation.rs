@@ -3,14 +3,14 @@
 
 use crate::{
     cluster::{
-        Echo, Message, PATIENCE, authority, config, introduce, node,
+        Echo, Message, PATIENCE, authority, config, in_virtual_time, introduce, node,
         raw::{self, PEER},
         start, until,
     },
     identity::{knock, node_identity},
 };
 use bytes::Bytes;
-use consensus_core::{ClientId, NodeId, Sequence, service::Answer};
+use consensus_core::{ClientId, NodeId, Sequence, platform::wall_clock, service::Answer};
 use net_quic::{Client, Counter, Limits, NetError, Role};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -36,66 +36,70 @@ async fn a_connection_ends_with_its_certificate() {
 }
 
 /// As after `certs --renew`. The peers must not be disconnected when the old certificates expire.
-#[tokio::test]
-async fn a_connection_is_replaced_before_its_certificates_end_and_stands_on_the_renewed_ones() {
-    let ca = authority();
-    let now = SystemTime::now();
-    let soon = now + SHORT;
-    let short = |id| {
-        let identity = ca.issue_between(Role::Node(NodeId(id)), now - HOUR, soon);
-        start(config(identity.unwrap(), id, 1))
-    };
-    let (mut one, mut two) = (short(1), short(2));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    two.connected_to(1).await;
-    for (node, id) in [(&one, 1), (&two, 2)] {
-        node.endpoint.reload(&node_identity(&ca, id)).unwrap();
-    }
-    until("the first certificates have ended", || {
-        SystemTime::now() > soon + Duration::from_secs(1)
-    })
-    .await;
-    for node in [&mut one, &mut two] {
-        assert_eq!(node.count(Counter::CertificateExpired), 0);
-        assert!(node.lost.try_recv().is_err());
-    }
+#[test]
+fn a_connection_is_replaced_before_its_certificates_end_and_stands_on_the_renewed_ones() {
+    in_virtual_time(async {
+        let ca = authority();
+        let now = wall_clock();
+        let soon = now + SHORT;
+        let short = |id| {
+            let identity = ca.issue_between(Role::Node(NodeId(id)), now - HOUR, soon);
+            start(config(identity.unwrap(), id, 1))
+        };
+        let (mut one, mut two) = (short(1), short(2));
+        introduce(&[&one, &two]);
+        one.connected_to(2).await;
+        two.connected_to(1).await;
+        for (node, id) in [(&one, 1), (&two, 2)] {
+            node.endpoint.reload(&node_identity(&ca, id)).unwrap();
+        }
+        until("the first certificates have ended", || {
+            wall_clock() > soon + Duration::from_secs(1)
+        })
+        .await;
+        for node in [&mut one, &mut two] {
+            assert_eq!(node.count(Counter::CertificateExpired), 0);
+            assert!(node.lost.try_recv().is_err());
+        }
+    });
 }
 
-#[tokio::test]
-async fn a_client_goes_on_with_another_certificate_when_its_first_one_ends() {
-    let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
-    let now = SystemTime::now();
-    let soon = now + SHORT;
-    let short = ca.issue_between(Role::Client, now - HOUR, soon).unwrap();
-    let addresses = [(NodeId(1), one.address)].into();
-    let client = Client::connect(addresses, &short, Limits::default(), None).unwrap();
-    let call = async || {
-        let body = Bytes::from_static(b"body");
-        let answer = client.call(ClientId(1), Sequence(1), body, PATIENCE).await;
-        assert!(matches!(answer, Ok(Answer::Done(_))), "{answer:?}");
-    };
-    call().await;
-    for other in [ca.issue(Role::Operator), authority().issue(Role::Operator)] {
-        let refused = client.reload(&other.unwrap());
-        assert!(matches!(refused, Err(NetError::WrongIdentity { .. })));
-    }
-    client.reload(&ca.issue(Role::Client).unwrap()).unwrap();
-    call().await;
-    assert_eq!(one.count(Counter::ClientsConnected), 2);
-    until("the first certificate has ended", || {
-        SystemTime::now() > soon + Duration::from_secs(1)
-    })
-    .await;
-    call().await;
-    assert_eq!(one.count(Counter::ClientsConnected), 2);
-    assert_eq!(
-        one.count(Counter::CertificateExpired),
-        0,
-        "the first connection was closed before"
-    );
+#[test]
+fn a_client_goes_on_with_another_certificate_when_its_first_one_ends() {
+    in_virtual_time(async {
+        let ca = authority();
+        let one = node(&ca, 1, 1);
+        one.endpoint.serve(Echo, String::new);
+        let now = wall_clock();
+        let soon = now + SHORT;
+        let short = ca.issue_between(Role::Client, now - HOUR, soon).unwrap();
+        let addresses = [(NodeId(1), one.address)].into();
+        let client = Client::connect(addresses, &short, Limits::default(), None).unwrap();
+        let call = async || {
+            let body = Bytes::from_static(b"body");
+            let answer = client.call(ClientId(1), Sequence(1), body, PATIENCE).await;
+            assert!(matches!(answer, Ok(Answer::Done(_))), "{answer:?}");
+        };
+        call().await;
+        for other in [ca.issue(Role::Operator), authority().issue(Role::Operator)] {
+            let refused = client.reload(&other.unwrap());
+            assert!(matches!(refused, Err(NetError::WrongIdentity { .. })));
+        }
+        client.reload(&ca.issue(Role::Client).unwrap()).unwrap();
+        call().await;
+        assert_eq!(one.count(Counter::ClientsConnected), 2);
+        until("the first certificate has ended", || {
+            wall_clock() > soon + Duration::from_secs(1)
+        })
+        .await;
+        call().await;
+        assert_eq!(one.count(Counter::ClientsConnected), 2);
+        assert_eq!(
+            one.count(Counter::CertificateExpired),
+            0,
+            "the first connection was closed before"
+        );
+    });
 }
 
 /// NW-08, X9: rotating the CA while messages flow.

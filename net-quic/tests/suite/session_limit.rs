@@ -1,13 +1,14 @@
 //! The same sessions expire on every node, whatever `sessions_max` each is given later.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{PATIENCE, in_virtual_time, until};
 use bytes::Bytes;
-use consensus_core::{Index, NodeId, StateMachine, service::replicated_log::Limits};
+use consensus_core::{Index, NodeId, StateMachine, fault::Fault, service::replicated_log::Limits};
 use net_quic::{
-    LinkControl, explain,
+    explain,
     processes::free_addresses,
     recovery::{self, Survivor},
+    simulation::Simulation,
     testing::TestDir,
 };
 use raft::Raft;
@@ -47,124 +48,132 @@ impl StateMachine for Done {
 }
 
 /// They replay the whole log, because there is no snapshot yet.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
-    let cluster = TestDir::new(1);
-    let address = free_addresses(1)[0];
-    let (one, two) = (NodeId(1), NodeId(2));
-    let joined = Done::default();
-    let join = |timeout| cluster.join::<Raft, _>(two, address, joined.clone(), timeout);
-    // No node can report the limit, so the next attempt has to ask again.
-    join(Duration::from_millis(100)).await.unwrap_err();
+#[test]
+fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(1);
+        let address = free_addresses(1)[0];
+        let (one, two) = (NodeId(1), NodeId(2));
+        let joined = Done::default();
+        let join = |timeout| cluster.join::<Raft, _>(two, address, joined.clone(), timeout);
+        // No node can report the limit, so the next attempt has to ask again.
+        join(Duration::from_millis(100)).await.unwrap_err();
 
-    let (founded, limits) = (
-        Done::default(),
-        Limits {
-            sessions_max: 2,
-            ..cluster.log_limits()
-        },
-    );
-    let settings = cluster.settings::<Raft>(one).unwrap();
-    let started = cluster.start_with(settings, limits, founded.clone());
-    let founder = started.await.unwrap();
-    let client = cluster.client().unwrap();
-    let mut sessions = Vec::new();
-    for _ in 0..3 {
-        sessions.push(client.session(PATIENCE).await.unwrap());
-    }
-    sessions[2].call("first").await.unwrap();
-    let expired = sessions[0].call("late").await;
-    assert!(expired.is_err(), "{expired:?}");
+        let (founded, limits) = (
+            Done::default(),
+            Limits {
+                sessions_max: 2,
+                ..cluster.log_limits()
+            },
+        );
+        let settings = cluster.settings::<Raft>(one).unwrap();
+        let started = cluster.start_with(settings, limits, founded.clone());
+        let founder = started.await.unwrap();
+        let client = cluster.client().unwrap();
+        let mut sessions = Vec::new();
+        for _ in 0..3 {
+            sessions.push(client.session(PATIENCE).await.unwrap());
+        }
+        sessions[2].call("first").await.unwrap();
+        let expired = sessions[0].call("late").await;
+        assert!(expired.is_err(), "{expired:?}");
 
-    // The programs now configure another limit.
-    let newcomer = join(PATIENCE).await.unwrap();
-    let last = founder.progress().applied;
-    until("the new node has it all", || {
-        newcomer.progress().applied >= last
-    })
-    .await;
-    assert_eq!(joined.all(), ["first"]);
-    let kept = fs::read_to_string(cluster.data(two).join("sessions"));
-    assert_eq!(kept.unwrap(), "2 2\n");
-    newcomer.shutdown().await.unwrap();
-    founder.shutdown().await.unwrap();
+        // The programs now configure another limit.
+        let newcomer = join(PATIENCE).await.unwrap();
+        let last = founder.progress().applied;
+        until("the new node has it all", || {
+            newcomer.progress().applied >= last
+        })
+        .await;
+        assert_eq!(joined.all(), ["first"]);
+        let kept = fs::read_to_string(cluster.data(two).join("sessions"));
+        assert_eq!(kept.unwrap(), "2 2\n");
+        newcomer.shutdown().await.unwrap();
+        founder.shutdown().await.unwrap();
 
-    let survivor = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-    let new =
-        recovery::recover::<Raft>(&survivor, &cluster.scratch("new"), &free_addresses(1)).unwrap();
-    let recovered = Done::default();
-    let node = new.start::<Raft, _>(one, recovered.clone()).await.unwrap();
-    until("the new group has it all", || {
-        node.progress().applied >= survivor.last()
-    })
-    .await;
-    assert_eq!(recovered.all(), ["first"]);
-    node.shutdown().await.unwrap();
+        let survivor = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
+        let new = recovery::recover::<Raft>(&survivor, &cluster.scratch("new"), &free_addresses(1))
+            .unwrap();
+        let recovered = Done::default();
+        let node = new.start::<Raft, _>(one, recovered.clone()).await.unwrap();
+        until("the new group has it all", || {
+            node.progress().applied >= survivor.last()
+        })
+        .await;
+        assert_eq!(recovered.all(), ["first"]);
+        node.shutdown().await.unwrap();
 
-    // A survivor with a corrupt file is still readable, because another may know the limit.
-    fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
-    let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-    let refused =
-        recovery::recover::<Raft>(&damaged, &cluster.scratch("newer"), &free_addresses(1));
-    let why = explain(&refused.unwrap_err());
-    assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
+        // A survivor with a corrupt file is still readable, because another may know the limit.
+        fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
+        let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
+        let refused =
+            recovery::recover::<Raft>(&damaged, &cluster.scratch("newer"), &free_addresses(1));
+        let why = explain(&refused.unwrap_err());
+        assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
 
-    fs::write(new.data(one).join("sessions"), "2 3\n").unwrap();
-    let refused = new.start::<Raft, _>(one, Done::default()).await;
-    let why = explain(&refused.unwrap_err());
-    assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
+        fs::write(new.data(one).join("sessions"), "2 3\n").unwrap();
+        let refused = new.start::<Raft, _>(one, Done::default()).await;
+        let why = explain(&refused.unwrap_err());
+        assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
+    });
 }
 
 /// Its configuration has changed meanwhile. The other initial members are a majority, and have
 /// started without it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
-    let cluster = TestDir::new(3);
-    let kept = |node| fs::read_to_string(cluster.data(node).join("sessions"));
-    let keeps_two = |node| kept(node).is_ok_and(|kept| kept == "2 2\n");
-    let mut nodes = Vec::new();
-    for node in [NodeId(1), NodeId(2)] {
-        let limits = Limits {
-            sessions_max: 2,
-            ..cluster.log_limits()
-        };
-        let settings = cluster.settings::<Raft>(node).unwrap();
-        let started = cluster.start_with(settings, limits, Done::default());
-        nodes.push(started.await.unwrap());
-    }
-    until("the group has begun", || {
-        keeps_two(NodeId(1)) && keeps_two(NodeId(2))
-    })
-    .await;
-    let late = cluster.start::<Raft, _>(NodeId(3), Done::default());
-    nodes.push(late.await.unwrap());
-    until("the last founder keeps a limit", || kept(NodeId(3)).is_ok()).await;
-    assert!(keeps_two(NodeId(3)), "{:?}", kept(NodeId(3)));
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
+#[test]
+fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(3);
+        let kept = |node| fs::read_to_string(cluster.data(node).join("sessions"));
+        let keeps_two = |node| kept(node).is_ok_and(|kept| kept == "2 2\n");
+        let mut nodes = Vec::new();
+        for node in [NodeId(1), NodeId(2)] {
+            let limits = Limits {
+                sessions_max: 2,
+                ..cluster.log_limits()
+            };
+            let settings = cluster.settings::<Raft>(node).unwrap();
+            let started = cluster.start_with(settings, limits, Done::default());
+            nodes.push(started.await.unwrap());
+        }
+        until("the group has begun", || {
+            keeps_two(NodeId(1)) && keeps_two(NodeId(2))
+        })
+        .await;
+        let late = cluster.start::<Raft, _>(NodeId(3), Done::default());
+        nodes.push(late.await.unwrap());
+        until("the last founder keeps a limit", || kept(NodeId(3)).is_ok()).await;
+        assert!(keeps_two(NodeId(3)), "{:?}", kept(NodeId(3)));
+        for node in nodes {
+            node.shutdown().await.unwrap();
+        }
+    });
 }
 
 /// Each node asks the others for the limit before it takes part, so that query's timeout must allow
 /// for the round trip.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
-    let cluster = TestDir::new(3);
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        let mut settings = cluster.settings::<Raft>(NodeId(node)).unwrap();
-        settings.link = Some(LinkControl::of_spec("delay=520ms", node.into()).unwrap());
-        let started = cluster.start_with(settings, cluster.log_limits(), Done::default());
-        nodes.push(started.await.unwrap());
-    }
-    // Elections take many round trips.
-    let led = tokio::time::timeout(4 * PATIENCE, async {
-        while !nodes.iter().all(|node| node.progress().is_ready()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+#[test]
+fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
+    Simulation::new(1).check(async |world| {
+        world.inject(&Fault::Delay {
+            mean: Duration::from_millis(520),
+            jitter: Duration::ZERO,
+        });
+        let cluster = TestDir::new(3);
+        let mut nodes = Vec::new();
+        for node in 1..=3 {
+            let started = cluster.start::<Raft, _>(NodeId(node), Done::default());
+            nodes.push(started.await.unwrap());
+        }
+        // Elections take many round trips.
+        let led = tokio::time::timeout(4 * PATIENCE, async {
+            while !nodes.iter().all(|node| node.progress().is_ready()) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        });
+        assert!(led.await.is_ok(), "it has no leader");
+        for node in nodes {
+            node.shutdown().await.unwrap();
         }
     });
-    assert!(led.await.is_ok(), "it has no leader");
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
 }

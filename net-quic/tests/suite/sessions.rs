@@ -2,7 +2,7 @@
 //! reported.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Node, PATIENCE, authority, client, node};
+use crate::cluster::{Echo, Node, PATIENCE, authority, client, in_virtual_time, node};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Sequence,
@@ -54,93 +54,101 @@ async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
 }
 
 /// On a slow link, a large command takes longer than one attempt, and each attempt resends it.
-#[tokio::test]
-async fn a_call_that_takes_longer_than_an_attempt_is_answered() {
-    const ATTEMPT: Duration = Duration::from_millis(50);
-    struct Slow;
-    impl Gateway for Slow {
-        async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
-            if sequence > Sequence(0) {
-                sleep(10 * ATTEMPT).await;
+#[test]
+fn a_call_that_takes_longer_than_an_attempt_is_answered() {
+    in_virtual_time(async {
+        const ATTEMPT: Duration = Duration::from_millis(50);
+        struct Slow;
+        impl Gateway for Slow {
+            async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
+                if sequence > Sequence(0) {
+                    sleep(10 * ATTEMPT).await;
+                }
+                Answer::Done(Bytes::new())
             }
-            Answer::Done(Bytes::new())
         }
-    }
-    let (_one, client) = serving(Slow);
-    let options = SessionOptions::new(PATIENCE).with_attempt(ATTEMPT);
-    let mut session = client.session_with(options).await.unwrap();
-    session.call("a long command").await.unwrap();
+        let (_one, client) = serving(Slow);
+        let options = SessionOptions::new(PATIENCE).with_attempt(ATTEMPT);
+        let mut session = client.session_with(options).await.unwrap();
+        session.call("a long command").await.unwrap();
+    });
 }
 
-#[tokio::test]
-async fn one_call_of_a_pool_has_a_deadline_of_its_own() {
-    struct Silent;
-    impl Gateway for Silent {
-        async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
-            if sequence > Sequence(0) {
-                std::future::pending::<()>().await;
+#[test]
+fn one_call_of_a_pool_has_a_deadline_of_its_own() {
+    in_virtual_time(async {
+        struct Silent;
+        impl Gateway for Silent {
+            async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
+                if sequence > Sequence(0) {
+                    std::future::pending::<()>().await;
+                }
+                Answer::Done(Bytes::new())
             }
-            Answer::Done(Bytes::new())
         }
-    }
-    let (_one, client) = serving(Silent);
-    let sessions = client.session_pool(Duration::MAX);
-    // Open the session first, because connecting takes time too.
-    drop(sessions.session().await.unwrap());
-    let call = sessions.call_within("one", Duration::from_millis(500));
-    assert!(matches!(call.await, Err(SessionError::Unknown)));
+        let (_one, client) = serving(Silent);
+        let sessions = client.session_pool(Duration::MAX);
+        // Open the session first, because connecting takes time too.
+        drop(sessions.session().await.unwrap());
+        let call = sessions.call_within("one", Duration::from_millis(500));
+        assert!(matches!(call.await, Err(SessionError::Unknown)));
+    });
 }
 
 /// A leader accepts a large command and crashes. The next leader has a lower limit for new
 /// commands, but still commits this one. Retrying until the outcome is known would never end.
-#[tokio::test]
-async fn a_refusal_after_an_attempt_of_unknown_outcome_does_not_deny_that() {
-    #[derive(Default)]
-    struct Changed(AtomicBool);
-    impl Gateway for Changed {
-        async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
-            match sequence {
-                Sequence(0) => Answer::Done(Bytes::new()),
-                _ if self.0.swap(true, SeqCst) => Answer::Refused(Refusal::TooLarge),
-                _ => Answer::Unknown,
+#[test]
+fn a_refusal_after_an_attempt_of_unknown_outcome_does_not_deny_that() {
+    in_virtual_time(async {
+        #[derive(Default)]
+        struct Changed(AtomicBool);
+        impl Gateway for Changed {
+            async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
+                match sequence {
+                    Sequence(0) => Answer::Done(Bytes::new()),
+                    _ if self.0.swap(true, SeqCst) => Answer::Refused(Refusal::TooLarge),
+                    _ => Answer::Unknown,
+                }
             }
         }
-    }
-    let (_one, client) = serving(Changed::default());
-    let mut session = client.session(PATIENCE).await.unwrap();
-    // Enough for the second attempt on a busy machine.
-    session.patience = Duration::from_secs(2);
-    let result = session.call("a long command").await;
-    let expired = Refusal::SessionExpired;
-    let may_be_done = matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
-    assert!(may_be_done, "{result:?}");
-    session.patience = PATIENCE;
-    let refused = session.call("another").await;
-    let is_refused = matches!(refused, Err(SessionError::Refused(Refusal::TooLarge)));
-    assert!(is_refused, "{refused:?}");
+        let (_one, client) = serving(Changed::default());
+        let mut session = client.session(PATIENCE).await.unwrap();
+        // Enough for the second attempt on a busy machine.
+        session.patience = Duration::from_secs(2);
+        let result = session.call("a long command").await;
+        let expired = Refusal::SessionExpired;
+        let may_be_done = matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
+        assert!(may_be_done, "{result:?}");
+        session.patience = PATIENCE;
+        let refused = session.call("another").await;
+        let is_refused = matches!(refused, Err(SessionError::Refused(Refusal::TooLarge)));
+        assert!(is_refused, "{refused:?}");
+    });
 }
 
 /// It opens a session, calls, opens another because the first has expired, and calls again.
-#[tokio::test]
-async fn all_steps_of_a_pooled_call_have_one_deadline() {
-    const TIMEOUT: Duration = Duration::from_secs(2);
-    /// Takes most of the time for each step.
-    struct Forgetful;
-    impl Gateway for Forgetful {
-        async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
-            sleep(TIMEOUT * 3 / 4).await;
-            match sequence {
-                Sequence(0) => Answer::Done(Bytes::new()),
-                _ => Answer::Refused(Refusal::SessionExpired),
+#[test]
+fn all_steps_of_a_pooled_call_have_one_deadline() {
+    in_virtual_time(async {
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        /// Takes most of the time for each step.
+        struct Forgetful;
+        impl Gateway for Forgetful {
+            async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
+                sleep(TIMEOUT * 3 / 4).await;
+                match sequence {
+                    Sequence(0) => Answer::Done(Bytes::new()),
+                    _ => Answer::Refused(Refusal::SessionExpired),
+                }
             }
         }
-    }
-    let (_one, client) = serving(Forgetful);
-    let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
-    let sessions = client.session_pool_with(options);
-    tokio::select! {
-        biased;
-        called = sessions.call("a command") => assert!(called.is_err()),
-        () = sleep(2 * TIMEOUT) => panic!("the call exceeded its deadline"),
-    }
+        let (_one, client) = serving(Forgetful);
+        let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
+        let sessions = client.session_pool_with(options);
+        tokio::select! {
+            biased;
+            called = sessions.call("a command") => assert!(called.is_err()),
+            () = sleep(2 * TIMEOUT) => panic!("the call exceeded its deadline"),
+        }
+    });
 }

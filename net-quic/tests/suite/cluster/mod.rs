@@ -14,7 +14,7 @@ use consensus_core::{
 };
 use net_quic::{
     Client, ClusterCa, Counter, Endpoint, EndpointConfig, Gateway, Identity, Inbound, Limits,
-    LinkControl, Peers, Role,
+    LinkControl, Peers, Role, simulation::Simulation,
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::sync::mpsc;
@@ -116,6 +116,11 @@ pub fn introduce(nodes: &[&Node]) {
     for node in nodes {
         node.endpoint.set_members(members.clone());
     }
+}
+
+/// Runs a test and its nodes on one simulated machine, where waiting takes no real time.
+pub fn in_virtual_time(test: impl Future<Output = ()> + 'static) {
+    Simulation::new(1).check(async |_| test.await);
 }
 
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {

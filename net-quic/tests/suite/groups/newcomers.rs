@@ -2,7 +2,7 @@
 //! docs/operating/lost-disk.md for one whose disk is lost.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
-use crate::cluster::{CLUSTER, PATIENCE, made, until};
+use crate::cluster::{CLUSTER, PATIENCE, in_virtual_time, made, until};
 use consensus_core::{GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits};
 use net_quic::{
     Client, ClusterCa, ClusterDir, Role, member,
@@ -12,8 +12,11 @@ use net_quic::{
 };
 use raft::Raft;
 use std::{collections::BTreeMap, fs, net::UdpSocket, time::Duration};
+use tokio::time::sleep;
 
 const GROUP: GroupId = GroupId(7);
+/// Virtual time in which a stopped host releases its port.
+const PORT_RELEASE: Duration = Duration::from_millis(100);
 
 async fn start(
     cluster: &ClusterDir,
@@ -25,148 +28,144 @@ async fn start(
 }
 
 /// The other hosts accept the new disk's connection, and messages of group 0 name no replica.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
-    let cluster = TestDir::new(3);
-    let groups = [GROUP, GroupId(9), GroupId(0)];
-    let (mut hosts, mut replicas) = (BTreeMap::new(), BTreeMap::new());
-    for node in FOUNDERS {
-        let settings = cluster.host_settings(node).unwrap();
+#[test]
+fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(3);
+        let groups = [GROUP, GroupId(9), GroupId(0)];
+        let (mut hosts, mut replicas) = (BTreeMap::new(), BTreeMap::new());
+        for node in FOUNDERS {
+            let settings = cluster.host_settings(node).unwrap();
+            let host = cluster.start_host(settings).await.unwrap();
+            for group in groups {
+                let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
+                replicas.insert((node, group), replica);
+            }
+            hosts.insert(node, host);
+        }
+        let client = cluster.client().unwrap();
+        let mut readmitted = session(&client, GROUP.0).await;
+        assert_eq!(add(&mut readmitted, 1).await, 1);
+        let mut forgotten = Vec::new();
+        for group in &groups[1..] {
+            let mut session = session(&client, group.0).await;
+            assert_eq!(add(&mut session, 1).await, 1);
+            forgotten.push(session);
+        }
+        // Wait for the record: a host that has never seen the old disk would accept the new one as the
+        // initial member's.
+        let met = cluster.data(NodeId(1)).join("groups/met/founding");
+        until("node 1 has met node 3", || {
+            fs::read_to_string(&met).is_ok_and(|met| met.contains("disk 3"))
+        })
+        .await;
+
+        let [one, two, three] = [1, 2, 3].map(NodeId);
+        replicas.retain(|(node, _), _| *node != three);
+        hosts.remove(&three).unwrap().shutdown().await;
+        fs::remove_dir_all(cluster.data(three)).unwrap();
+        let settings = cluster.host_settings(three).unwrap();
+        let disk = node::init(&cluster.data(three), settings.cluster, three).unwrap();
+        let with = || member(three, disk, cluster.address(NodeId(3)));
+        let operator = |group| cluster.operator().unwrap().group(group);
+        let of_group = operator(GROUP);
+        made(|left| of_group.readmit(with(), left)).await;
+        sleep(PORT_RELEASE).await;
         let host = cluster.start_host(settings).await.unwrap();
+        // The program starts as usual.
         for group in groups {
             let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
-            replicas.insert((node, group), replica);
+            replicas.insert((three, group), replica);
         }
-        hosts.insert(node, host);
-    }
-    let client = cluster.client().unwrap();
-    let mut readmitted = session(&client, GROUP.0).await;
-    assert_eq!(add(&mut readmitted, 1).await, 1);
-    let mut forgotten = Vec::new();
-    for group in &groups[1..] {
-        let mut session = session(&client, group.0).await;
-        assert_eq!(add(&mut session, 1).await, 1);
-        forgotten.push(session);
-    }
-    // Wait for the record: a host that has never seen the old disk would accept the new one as the
-    // initial member's.
-    let met = cluster.data(NodeId(1)).join("groups/met/founding");
-    until("node 1 has met node 3", || {
-        fs::read_to_string(&met).is_ok_and(|met| met.contains("disk 3"))
-    })
-    .await;
+        made(|left| of_group.promote(three, left)).await;
 
-    let [one, two, three] = [1, 2, 3].map(NodeId);
-    replicas.retain(|(node, _), _| *node != three);
-    hosts.remove(&three).unwrap().shutdown().await;
-    fs::remove_dir_all(cluster.data(three)).unwrap();
-    let settings = cluster.host_settings(three).unwrap();
-    let disk = node::init(&cluster.data(three), settings.cluster, three).unwrap();
-    let with = || member(three, disk, cluster.address(NodeId(3)));
-    let operator = |group| cluster.operator().unwrap().group(group);
-    let of_group = operator(GROUP);
-    made(|left| of_group.readmit(with(), left)).await;
-    until("the port is free", || {
-        UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
-    })
-    .await;
-    let host = cluster.start_host(settings).await.unwrap();
-    // The program starts as usual.
-    for group in groups {
-        let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
-        replicas.insert((three, group), replica);
-    }
-    made(|left| of_group.promote(three, left)).await;
-
-    // The new disk connects before group 0 knows its members.
-    replicas.retain(|(node, _), _| *node != one);
-    hosts.remove(&one).unwrap().shutdown().await;
-    until("the port is free", || {
-        UdpSocket::bind(cluster.address(NodeId(1))).is_ok()
-    })
-    .await;
-    let settings = cluster.host_settings(one).unwrap();
-    hosts.insert(one, cluster.start_host(settings).await.unwrap());
-    for group in groups {
-        if group == GroupId(0) {
-            let is_connected = || hosts[&one].round_trips().contains_key(&three);
-            until("the new disk is connected", is_connected).await;
+        // The new disk connects before group 0 knows its members.
+        replicas.retain(|(node, _), _| *node != one);
+        hosts.remove(&one).unwrap().shutdown().await;
+        sleep(PORT_RELEASE).await;
+        let settings = cluster.host_settings(one).unwrap();
+        hosts.insert(one, cluster.start_host(settings).await.unwrap());
+        for group in groups {
+            if group == GroupId(0) {
+                let is_connected = || hosts[&one].round_trips().contains_key(&three);
+                until("the new disk is connected", is_connected).await;
+            }
+            let settings = ReplicaSettings::new(group, FOUNDERS);
+            let replica = start(&cluster, &hosts[&one], settings).await;
+            replicas.insert((one, group), replica);
         }
-        let settings = ReplicaSettings::new(group, FOUNDERS);
-        let replica = start(&cluster, &hosts[&one], settings).await;
-        replicas.insert((one, group), replica);
-    }
-    assert_eq!(add(&mut readmitted, 1).await, 2);
-    for group in groups {
-        let replica = replicas.remove(&(two, group)).unwrap();
-        replica.shutdown().await.unwrap();
-    }
-    assert_eq!(add(&mut readmitted, 1).await, 3);
-    for (mut forgotten, group) in forgotten.into_iter().zip(&groups[1..]) {
-        forgotten.patience = Duration::from_secs(2);
-        assert!(
-            forgotten.call("1").await.is_err(),
-            "one node of three has decided in group {group}"
-        );
+        assert_eq!(add(&mut readmitted, 1).await, 2);
+        for group in groups {
+            let replica = replicas.remove(&(two, group)).unwrap();
+            replica.shutdown().await.unwrap();
+        }
+        assert_eq!(add(&mut readmitted, 1).await, 3);
+        for (mut forgotten, group) in forgotten.into_iter().zip(&groups[1..]) {
+            forgotten.patience = Duration::from_secs(2);
+            assert!(
+                forgotten.call("1").await.is_err(),
+                "one node of three has decided in group {group}"
+            );
 
-        // Once the group readmits it, its vote counts there too.
-        let settings = ReplicaSettings::new(*group, FOUNDERS);
-        let replica = start(&cluster, &hosts[&two], settings).await;
-        let operator = operator(*group);
-        made(|left| operator.readmit(with(), left)).await;
-        made(|left| operator.promote(three, left)).await;
-        replica.shutdown().await.unwrap();
-        forgotten.patience = PATIENCE;
-        assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
-    }
-    drop((replicas, hosts, host));
+            // Once the group readmits it, its vote counts there too.
+            let settings = ReplicaSettings::new(*group, FOUNDERS);
+            let replica = start(&cluster, &hosts[&two], settings).await;
+            let operator = operator(*group);
+            made(|left| operator.readmit(with(), left)).await;
+            made(|left| operator.promote(three, left)).await;
+            replica.shutdown().await.unwrap();
+            forgotten.patience = PATIENCE;
+            assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
+        }
+        drop((replicas, hosts, host));
+    });
 }
 
 /// It has lost its promises, like a host with a blank disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_in_memory_does_not_vote_again_after_a_restart() {
-    let ca = ClusterCa::generate(CLUSTER).unwrap();
-    let addresses: BTreeMap<_, _> = FOUNDERS.into_iter().zip(free_addresses(3)).collect();
-    let start = async |node| {
-        let identity = ca.issue(Role::Node(node)).unwrap();
-        let settings = HostSettings::new(CLUSTER, node, identity, addresses.clone());
-        let host = Host::start(settings).await.unwrap();
-        let settings = ReplicaSettings::<Raft>::new(GROUP, FOUNDERS);
-        let replica = host.start_replica(settings, Limits::default(), Sum::default());
-        (replica.await.unwrap(), host)
-    };
-    let [one, two, three] = FOUNDERS;
-    let mut hosts = BTreeMap::new();
-    for node in FOUNDERS {
-        hosts.insert(node, start(node).await);
-    }
-    let identity = ca.issue(Role::Operator).unwrap();
-    let client = Client::connect(addresses.clone(), &identity, Default::default(), None).unwrap();
-    let mut session = session(&client, GROUP.0).await;
-    assert_eq!(add(&mut session, 1).await, 1);
-    let meets = |host: &Host| host.round_trips().contains_key(&three);
-    until("they have met", || meets(&hosts[&one].1)).await;
+#[test]
+fn a_host_in_memory_does_not_vote_again_after_a_restart() {
+    in_virtual_time(async {
+        let ca = ClusterCa::generate(CLUSTER).unwrap();
+        let addresses: BTreeMap<_, _> = FOUNDERS.into_iter().zip(free_addresses(3)).collect();
+        let start = async |node| {
+            let identity = ca.issue(Role::Node(node)).unwrap();
+            let settings = HostSettings::new(CLUSTER, node, identity, addresses.clone());
+            let host = Host::start(settings).await.unwrap();
+            let settings = ReplicaSettings::<Raft>::new(GROUP, FOUNDERS);
+            let replica = host.start_replica(settings, Limits::default(), Sum::default());
+            (replica.await.unwrap(), host)
+        };
+        let [one, two, three] = FOUNDERS;
+        let mut hosts = BTreeMap::new();
+        for node in FOUNDERS {
+            hosts.insert(node, start(node).await);
+        }
+        let identity = ca.issue(Role::Operator).unwrap();
+        let client =
+            Client::connect(addresses.clone(), &identity, Default::default(), None).unwrap();
+        let mut session = session(&client, GROUP.0).await;
+        assert_eq!(add(&mut session, 1).await, 1);
+        let meets = |host: &Host| host.round_trips().contains_key(&three);
+        until("they have met", || meets(&hosts[&one].1)).await;
 
-    let (replica, host) = hosts.remove(&three).unwrap();
-    drop(replica);
-    host.shutdown().await;
-    until("the loss is noticed", || !meets(&hosts[&one].1)).await;
-    until("the port is free", || {
-        UdpSocket::bind(addresses[&three]).is_ok()
-    })
-    .await;
-    hosts.insert(three, start(three).await);
-    until("it is connected again", || meets(&hosts[&one].1)).await;
-    assert_eq!(add(&mut session, 1).await, 2);
-    // The next leader needs another node's vote.
-    let group = client.group(GROUP);
-    let led = group.transfer_leadership(Some(two), PATIENCE).await;
-    assert_eq!(led, Ok(two));
-    let (replica, host) = hosts.remove(&two).unwrap();
-    drop(replica);
-    host.shutdown().await;
-    session.patience = Duration::from_secs(2);
-    assert!(session.call("1").await.is_err(), "one of three has decided");
+        let (replica, host) = hosts.remove(&three).unwrap();
+        drop(replica);
+        host.shutdown().await;
+        until("the loss is noticed", || !meets(&hosts[&one].1)).await;
+        sleep(PORT_RELEASE).await;
+        hosts.insert(three, start(three).await);
+        until("it is connected again", || meets(&hosts[&one].1)).await;
+        assert_eq!(add(&mut session, 1).await, 2);
+        // The next leader needs another node's vote.
+        let group = client.group(GROUP);
+        let led = group.transfer_leadership(Some(two), PATIENCE).await;
+        assert_eq!(led, Ok(two));
+        let (replica, host) = hosts.remove(&two).unwrap();
+        drop(replica);
+        host.shutdown().await;
+        session.patience = Duration::from_secs(2);
+        assert!(session.call("1").await.is_err(), "one of three has decided");
+    });
 }
 
 /// The other hosts know its earlier disk, and were down when that was replaced.

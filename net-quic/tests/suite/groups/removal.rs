@@ -1,7 +1,7 @@
 //! Replicas that are removed and come back.
 
 use super::hosts::{FOUNDERS, Hosts, SOON, add, session};
-use crate::cluster::{PATIENCE, made, until};
+use crate::cluster::{PATIENCE, in_virtual_time, made, until};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{
     Role, member,
@@ -13,80 +13,82 @@ const GROUP: GroupId = GroupId(7);
 
 /// Node 3 removes its replica without a membership change and starts another, and node 2 stops. The
 /// leader must not count the new replica in place of the one that made promises.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
-    let mut hosts = Hosts::start().await;
-    hosts.start_groups([7, 8]).await;
-    let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
-    let (mut seven, mut eight) = (session(&client, 7).await, session(&client, 8).await);
-    assert_eq!((add(&mut seven, 1).await, add(&mut eight, 2).await), (1, 2));
+#[test]
+fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
+    in_virtual_time(async {
+        let mut hosts = Hosts::start().await;
+        hosts.start_groups([7, 8]).await;
+        let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
+        let (mut seven, mut eight) = (session(&client, 7).await, session(&client, 8).await);
+        assert_eq!((add(&mut seven, 1).await, add(&mut eight, 2).await), (1, 2));
 
-    hosts.hosts[&3].remove(GROUP).await.unwrap();
-    hosts.replicas.remove(&(3, 7));
-    assert!(
-        hosts.hosts[&3]
-            .groups()
-            .iter()
-            .all(|hosted| hosted.group != GROUP)
-    );
-    let again = hosts
-        .try_start(3, ReplicaSettings::new(GROUP, FOUNDERS))
-        .await;
-    assert!(
-        matches!(again, Err(StartError::Removed { .. })),
-        "{again:?}"
-    );
-    let joining = || ReplicaSettings::joining(GROUP, FOUNDERS);
-    hosts.try_start(3, joining()).await.unwrap();
-    hosts
-        .replicas
-        .remove(&(2, 7))
-        .unwrap()
-        .shutdown()
-        .await
-        .unwrap();
-    seven.patience = Duration::from_secs(2);
-    assert!(
-        seven.call("1").await.is_err(),
-        "one node of three has decided"
-    );
-    assert_eq!(add(&mut eight, 1).await, 3);
+        hosts.hosts[&3].remove(GROUP).await.unwrap();
+        hosts.replicas.remove(&(3, 7));
+        assert!(
+            hosts.hosts[&3]
+                .groups()
+                .iter()
+                .all(|hosted| hosted.group != GROUP)
+        );
+        let again = hosts
+            .try_start(3, ReplicaSettings::new(GROUP, FOUNDERS))
+            .await;
+        assert!(
+            matches!(again, Err(StartError::Removed { .. })),
+            "{again:?}"
+        );
+        let joining = || ReplicaSettings::joining(GROUP, FOUNDERS);
+        hosts.try_start(3, joining()).await.unwrap();
+        hosts
+            .replicas
+            .remove(&(2, 7))
+            .unwrap()
+            .shutdown()
+            .await
+            .unwrap();
+        seven.patience = Duration::from_secs(2);
+        assert!(
+            seven.call("1").await.is_err(),
+            "one node of three has decided"
+        );
+        assert_eq!(add(&mut eight, 1).await, 3);
 
-    // The group adds it under its new identity, which differs from its disk ID.
-    hosts
-        .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
-        .await
-        .unwrap();
-    seven.patience = PATIENCE;
-    let decided = seven.repeat("1").await.unwrap();
-    assert_eq!(&decided[..], b"2");
-    let replica = &hosts.replicas[&(3, 7)];
-    assert_ne!(replica.disk(), hosts.hosts[&3].disk());
-    let with = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
-    let group = operator.group(GROUP);
-    made(|left| group.readmit(with.clone(), left)).await;
-    made(|left| group.promote(NodeId(3), left)).await;
-    hosts
-        .replicas
-        .remove(&(2, 7))
-        .unwrap()
-        .shutdown()
-        .await
-        .unwrap();
-    assert_eq!(add(&mut seven, 1).await, 3);
+        // The group adds it under its new identity, which differs from its disk ID.
+        hosts
+            .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
+            .await
+            .unwrap();
+        seven.patience = PATIENCE;
+        let decided = seven.repeat("1").await.unwrap();
+        assert_eq!(&decided[..], b"2");
+        let replica = &hosts.replicas[&(3, 7)];
+        assert_ne!(replica.disk(), hosts.hosts[&3].disk());
+        let with = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
+        let group = operator.group(GROUP);
+        made(|left| group.readmit(with.clone(), left)).await;
+        made(|left| group.promote(NodeId(3), left)).await;
+        hosts
+            .replicas
+            .remove(&(2, 7))
+            .unwrap()
+            .shutdown()
+            .await
+            .unwrap();
+        assert_eq!(add(&mut seven, 1).await, 3);
 
-    // It keeps its identity across a restart, also towards a node that has missed the change.
-    hosts.stop(3).await;
-    hosts.start_host(3).await;
-    hosts.try_start(3, joining()).await.unwrap();
-    hosts.start_groups([]).await;
-    assert_eq!(add(&mut seven, 1).await, 4);
-    hosts
-        .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
-        .await
-        .unwrap();
-    hosts.stop(1).await;
-    assert_eq!(add(&mut seven, 1).await, 5);
+        // It keeps its identity across a restart, also towards a node that has missed the change.
+        hosts.stop(3).await;
+        hosts.start_host(3).await;
+        hosts.try_start(3, joining()).await.unwrap();
+        hosts.start_groups([]).await;
+        assert_eq!(add(&mut seven, 1).await, 4);
+        hosts
+            .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
+            .await
+            .unwrap();
+        hosts.stop(1).await;
+        assert_eq!(add(&mut seven, 1).await, 5);
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

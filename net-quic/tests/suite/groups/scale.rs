@@ -2,6 +2,7 @@
 //! `HOSTED_GROUPS=1000 cargo test -p net-quic --test suite scale -- --nocapture` prints it.
 
 use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
+use crate::cluster::in_virtual_time;
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use futures_util::{
     StreamExt as _,
@@ -93,42 +94,44 @@ async fn groups_that_start_together_all_serve() {
 }
 
 /// Members of idle groups send nothing, and each pair of nodes only periodic liveness probes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_groups_quiesce_and_wake_on_request() {
-    let mut hosts = Hosts::start().await;
-    hosts.start_groups(1..=GROUPS_AT_REST).await;
-    let client = hosts.client(Role::Client);
-    let mut sessions = Vec::new();
-    for group in 1..=GROUPS_AT_REST {
-        sessions.push(session(&client, group).await);
-        assert_eq!(add(&mut sessions[group as usize - 1], 1).await, 1);
-    }
-    let sent = || {
-        let hosts = hosts.hosts.values();
-        let messages = hosts.map(|host| host.stats().count(Counter::SentControl));
-        messages.sum::<u64>()
-    };
-    // An active group sends four messages per heartbeat interval, twenty times per second.
-    let began = Instant::now();
-    loop {
-        let before = sent();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        if sent() - before < u64::from(GROUPS_AT_REST) * 10 {
-            break;
+#[test]
+fn idle_groups_quiesce_and_wake_on_request() {
+    in_virtual_time(async {
+        let mut hosts = Hosts::start().await;
+        hosts.start_groups(1..=GROUPS_AT_REST).await;
+        let client = hosts.client(Role::Client);
+        let mut sessions = Vec::new();
+        for group in 1..=GROUPS_AT_REST {
+            sessions.push(session(&client, group).await);
+            assert_eq!(add(&mut sessions[group as usize - 1], 1).await, 1);
         }
-        assert!(
-            began.elapsed() < crate::cluster::PATIENCE,
-            "they do not rest"
-        );
-    }
-    for session in &mut sessions {
-        assert_eq!(add(session, 1).await, 2);
-    }
-    // The next request wakes the followers, which then notice that their leaders are gone.
-    hosts.stop(1).await;
-    for session in &mut sessions {
-        assert_eq!(add(session, 1).await, 3);
-    }
+        let sent = || {
+            let hosts = hosts.hosts.values();
+            let messages = hosts.map(|host| host.stats().count(Counter::SentControl));
+            messages.sum::<u64>()
+        };
+        // An active group sends four messages per heartbeat interval, twenty times per second.
+        let began = tokio::time::Instant::now();
+        loop {
+            let before = sent();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if sent() - before < u64::from(GROUPS_AT_REST) * 10 {
+                break;
+            }
+            assert!(
+                began.elapsed() < crate::cluster::PATIENCE,
+                "they do not rest"
+            );
+        }
+        for session in &mut sessions {
+            assert_eq!(add(session, 1).await, 2);
+        }
+        // The next request wakes the followers, which then notice that their leaders are gone.
+        hosts.stop(1).await;
+        for session in &mut sessions {
+            assert_eq!(add(session, 1).await, 3);
+        }
+    });
 }
 
 const GROUPS_AT_REST: u32 = 20;

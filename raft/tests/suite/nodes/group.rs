@@ -5,6 +5,7 @@ use consensus_core::{Index, NodeId, StateMachine, service::replicated_log::Limit
 use net_quic::{
     Session,
     node::{self, Durability, ReplicaNode, Settings, StartError},
+    simulation::Simulation,
     testing::TestDir,
 };
 use raft::Raft;
@@ -132,4 +133,9 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
         }
     });
     assert!(waited.await.is_ok(), "waited in vain until {what}");
+}
+
+/// Runs a test and its nodes on one simulated machine, where waiting takes no real time.
+pub(crate) fn in_virtual_time(test: impl Future<Output = ()> + 'static) {
+    Simulation::new(1).check(async |_| test.await);
 }

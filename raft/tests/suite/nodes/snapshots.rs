@@ -1,6 +1,6 @@
 //! Snapshots between real nodes.
 
-use super::group::{Group, Slots, TIMEOUT, until};
+use super::group::{Group, Slots, TIMEOUT, in_virtual_time, until};
 use net_quic::{LinkControl, Session, node::Settings};
 use raft::Raft;
 use std::time::Duration;
@@ -101,58 +101,60 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
 }
 
 /// RF-85: a transfer that is cut off goes on where it was, and meanwhile no other node is elected.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
-    let slow = |settings: &mut Settings<Raft>| {
-        settings.limits.snapshot_bytes_per_second = 256 << 10;
-        settings.limits.idle_timeout = Duration::from_secs(2);
-        settings.limits.keep_alive = Duration::from_millis(400);
-        // A busy machine is no reason for an election.
-        settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
-    };
-    let group = Group::new();
-    let slots: [Slots; 3] = Default::default();
-    let one = group.start_with(1, &slots[0], slow).await.unwrap();
-    let _two = group.start_with(2, &slots[1], slow).await.unwrap();
-    let mut session = group.session().await;
-    for slot in 0..64 {
-        session.call(vec![slot; 16 << 10]).await.unwrap();
-    }
-    let term = one.progress().leadership.epoch;
+#[test]
+fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
+    in_virtual_time(async {
+        let slow = |settings: &mut Settings<Raft>| {
+            settings.limits.snapshot_bytes_per_second = 256 << 10;
+            settings.limits.idle_timeout = Duration::from_secs(2);
+            settings.limits.keep_alive = Duration::from_millis(400);
+            // A busy machine is no reason for an election.
+            settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
+        };
+        let group = Group::new();
+        let slots: [Slots; 3] = Default::default();
+        let one = group.start_with(1, &slots[0], slow).await.unwrap();
+        let _two = group.start_with(2, &slots[1], slow).await.unwrap();
+        let mut session = group.session().await;
+        for slot in 0..64 {
+            session.call(vec![slot; 16 << 10]).await.unwrap();
+        }
+        let term = one.progress().leadership.epoch;
 
-    let link = LinkControl::new(7);
-    let three = group.start_with(3, &slots[2], |settings| {
-        slow(settings);
-        settings.link = Some(link.clone());
+        let link = LinkControl::new(7);
+        let three = group.start_with(3, &slots[2], |settings| {
+            slow(settings);
+            settings.link = Some(link.clone());
+        });
+        let three = three.await.unwrap();
+        let arrived = || {
+            three
+                .snapshots()
+                .receiving
+                .map_or(0, |transfer| transfer.bytes)
+        };
+        until("a third has arrived", || arrived() > 300 << 10).await;
+        link.command("isolate").unwrap();
+        until("its connections are lost", || {
+            three.round_trips().is_empty()
+        })
+        .await;
+        let before = arrived();
+        assert!(before > 0, "all of it had arrived: {:?}", three.snapshots());
+        link.command("heal").unwrap();
+        until("it has everything", || {
+            let now = three.snapshots();
+            // The transfer never restarts from zero, which would shrink the received part.
+            assert!(now.received > 0 || arrived() >= before, "{now:?}");
+            now.received > 0
+        })
+        .await;
+        until("node 3 has what the others have", || {
+            same(&slots[0], &slots[2])
+        })
+        .await;
+        assert_eq!(one.progress().leadership.epoch, term, "nobody was elected");
     });
-    let three = three.await.unwrap();
-    let arrived = || {
-        three
-            .snapshots()
-            .receiving
-            .map_or(0, |transfer| transfer.bytes)
-    };
-    until("a third has arrived", || arrived() > 300 << 10).await;
-    link.command("isolate").unwrap();
-    until("its connections are lost", || {
-        three.round_trips().is_empty()
-    })
-    .await;
-    let before = arrived();
-    assert!(before > 0, "all of it had arrived: {:?}", three.snapshots());
-    link.command("heal").unwrap();
-    until("it has everything", || {
-        let now = three.snapshots();
-        // The transfer never restarts from zero, which would shrink the received part.
-        assert!(now.received > 0 || arrived() >= before, "{now:?}");
-        now.received > 0
-    })
-    .await;
-    until("node 3 has what the others have", || {
-        same(&slots[0], &slots[2])
-    })
-    .await;
-    assert_eq!(one.progress().leadership.epoch, term, "nobody was elected");
 }
 
 /// A backup pins its snapshot's file only while it reads it.
