@@ -102,7 +102,7 @@ proptest! {
 
     /// Compared with a bank whose numbers cannot overflow: money is neither made nor lost.
     #[test]
-    fn a_bank_counts_exactly_or_refuses(
+    fn a_bank_counts_exactly_or_rejects_the_operation(
         transfers in vec((number(), vec((0..3_u64, amount()), 0..4), any::<bool>()), 0..30),
         policy in prop_oneof![
             Just(LockPolicy::NoWait),

@@ -214,7 +214,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_refused_or_means_exactly_what_it_says(bytes in proptest::collection::vec(any::<u8>(), 0..64), kind in 0..6u8) {
+    fn garbage_is_rejected_or_decodes_faithfully(bytes in proptest::collection::vec(any::<u8>(), 0..64), kind in 0..6u8) {
         // Random bytes rarely begin with a valid kind, so the test sets it.
         let bytes = Bytes::from([&[kind], &bytes[..]].concat());
         if let Ok(operation) = kv::Operation::decode(bytes.clone()) {
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn a_run_with_flipped_bits_is_refused_or_is_a_run(run in run(), at: prop::sample::Index, bit in 0..8u8) {
+    fn a_run_with_flipped_bits_is_rejected_or_is_a_run(run in run(), at: prop::sample::Index, bit in 0..8u8) {
         let mut bytes = Vec::new();
         run.put(&mut bytes);
         let at = at.index(bytes.len());
@@ -296,7 +296,7 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn a_lying_count_is_refused_before_anything_is_reserved() {
+fn a_lying_count_is_rejected_before_anything_is_reserved() {
     let mut bytes = Vec::new();
     for number in [1, 1, 0, 0, 0] {
         consensus_core::wire::put_varint(number, &mut bytes);
@@ -315,7 +315,7 @@ fn a_lying_count_is_refused_before_anything_is_reserved() {
 }
 
 #[test]
-fn numbers_out_of_their_range_are_refused() {
+fn numbers_out_of_their_range_are_rejected() {
     let mut bytes = Vec::new();
     consensus_core::wire::put_varint(u64::from(u16::MAX) + 1, &mut bytes);
     assert_eq!(
@@ -333,7 +333,7 @@ fn numbers_out_of_their_range_are_refused() {
 }
 
 #[test]
-fn an_unknown_kind_is_refused_by_name() {
+fn an_unknown_kind_is_rejected_by_name() {
     let error = kv::Operation::decode(Bytes::from_static(&[99])).expect_err("no such kind");
     assert_eq!(error.to_string(), "unknown kind 99 of Operation");
 }

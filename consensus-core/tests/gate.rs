@@ -293,7 +293,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_sent_before_its_record_in_one_batch_waits_for_it_all_the_same() {
+fn a_message_queued_before_a_record_of_its_batch_still_waits_for_it() {
     let mut real = Real::new(Lsn::ZERO);
     let left = real.batch(&[(Act::Send, 1), (Act::Emit, 2), (Act::Persist, 3)]);
     assert_eq!(left, Left::default());
@@ -310,7 +310,7 @@ fn a_lazy_record_holds_back_a_release_and_nothing_else() {
 }
 
 #[test]
-fn the_disk_is_told_whether_somebody_waits() {
+fn the_disk_is_told_whether_a_write_is_forced() {
     let mut effects = Effects::<Nothing>::new(Lsn(4));
     effects.persist_lazily(Number::Is { it: 1 });
     let (last, forced, _) = effects.take_records();
@@ -326,7 +326,7 @@ fn the_disk_is_told_whether_somebody_waits() {
 }
 
 #[test]
-fn authority_on_disk_may_overtake_what_is_written_after_it() {
+fn authority_on_disk_may_overtake_later_writes() {
     let mut real = Real::new(Lsn::ZERO);
     real.batch(&[(Act::Persist, 1)]);
     real.open(1);

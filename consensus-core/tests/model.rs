@@ -408,7 +408,7 @@ fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
 }
 
 #[test]
-fn a_vote_released_before_it_is_written_anew_elects_two() {
+fn a_vote_released_before_it_is_rewritten_elects_two() {
     let bounds = Bounds {
         reclaims: 1,
         ..CRASHES

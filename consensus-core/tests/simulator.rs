@@ -31,7 +31,7 @@ enum Record {
 }
 codec! { Record version 1 { 1 since 1 Log => Entries { run } } }
 
-/// A log of one node: what is on its disk is committed.
+/// A single-node log: an entry is committed once it is durable.
 #[derive(Clone, Debug)]
 struct OneNode {
     node: NodeId,
@@ -243,18 +243,18 @@ fn found(bug: Bug) -> &'static str {
 }
 
 #[test]
-fn a_service_that_answers_as_it_should_passes() {
+fn a_correct_service_passes() {
     hold::<OneNode>(0..300, &alone(), &|_| {});
 }
 
 /// A client whose response was lost retries its call, as sessions do on real nodes.
 #[test]
-fn a_service_that_carries_out_repeated_calls_twice_is_found() {
+fn a_service_that_executes_retried_calls_twice_is_found() {
     assert_eq!(found(Bug::ForgetsCalls), "linearizability");
 }
 
 /// Its clients still make progress, because they continue after the timeout.
 #[test]
-fn a_service_that_now_and_then_does_not_answer_is_found() {
+fn a_service_that_sometimes_does_not_respond_is_found() {
     assert_eq!(found(Bug::LosesAnswers), "answers");
 }

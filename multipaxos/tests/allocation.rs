@@ -51,7 +51,7 @@ fn round(group: &mut Bare<MultiPaxos>, last: &mut u64, size: u64, payload: &[u8]
     }
     let stats = region.change();
     *last += BATCHES * size;
-    // A round of heartbeats, so that every node knows what is chosen.
+    // A round of heartbeats, so that every node knows the chosen index.
     for node in NODES {
         group.input(node, Input::Timer(Timer::Heartbeat));
     }

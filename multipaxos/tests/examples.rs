@@ -72,7 +72,7 @@ impl Printer {
 }
 
 #[test]
-fn no_two_hold_a_lock_at_once_while_each_process_is_killed_in_turn() {
+fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
     let _alone = alone();
     let service = start("kill");
     let printer = Printer::default();
@@ -137,7 +137,7 @@ fn signal(name: &str, client: &Listening) {
 
 /// Its lease expires without its knowledge, and its stale token gets its later actions rejected.
 #[test]
-fn a_holder_that_was_stopped_gives_up_when_it_goes_on() {
+fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
     let _alone = alone();
     let service = start("stopped");
     let mut first = service.listen(&["hold", "disk", "2"]);
@@ -161,8 +161,8 @@ fn sessions_wait_in_line_and_outlive_all_processes() {
     let [a, b, c] = ["a", "b", "c"].map(|_| ask(&["open", "60"]).unwrap());
     let first = ask(&["lock", &a, "door"]).unwrap();
     assert_eq!(ask(&["lock", &a, "door"]), Ok(first.clone()));
-    let refused = ask(&["try-lock", &b, "door"]).unwrap_err();
-    assert!(refused.contains(&format!("held under token {first}")));
+    let rejected = ask(&["try-lock", &b, "door"]).unwrap_err();
+    assert!(rejected.contains(&format!("held under token {first}")));
     assert_eq!(
         ask(&["lock", &b, "door"]),
         Ok("waiting, 0 before it".into())

@@ -51,7 +51,7 @@ fn round(group: &mut Bare<Raft>, last: &mut u64, size: u64, payload: &[u8]) -> S
     }
     let stats = region.change();
     *last += BATCHES * size;
-    // A heartbeat, so that every node knows what is committed.
+    // A heartbeat, so that every node knows the commit index.
     group.input(LEADER, Input::Timer(Timer::Heartbeat));
     group.settle(|_, _| None);
     for node in NODES {

@@ -61,7 +61,7 @@ fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
 }
 
 #[test]
-fn a_configuration_store_goes_on_when_each_process_is_killed_in_turn() {
+fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
     let _alone = alone();
     let store = Processes::start(example("raft", "config_store"), "kill", 3);
     let first = store.ask(&["put", "/service/db", "10.0.0.5"]).unwrap();
@@ -269,7 +269,7 @@ fn get(at: SocketAddr, target: &str) -> String {
     response
 }
 
-fn until_answered(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
+fn until_response(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
     let began = Instant::now();
     loop {
         if let Some(answer) = request(at, method, body) {
@@ -284,7 +284,7 @@ fn until_answered(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
 }
 
 #[test]
-fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
+fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
     let _alone = alone();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
@@ -296,39 +296,39 @@ fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
         store.run_as(NODES[place], command);
     };
     (0..3).for_each(run);
-    assert_eq!(until_answered(at[0], "GET", "").0, 404);
+    assert_eq!(until_response(at[0], "GET", "").0, 404);
     for killed in 0..3 {
         let (other, value) = (at[(killed + 1) % 3], format!("hello {killed}"));
-        assert_eq!(until_answered(other, "PUT", &value).0, 204);
+        assert_eq!(until_response(other, "PUT", &value).0, 204);
         store.kill(NODES[killed]);
-        assert_eq!(until_answered(other, "GET", ""), (200, value.clone()));
+        assert_eq!(until_response(other, "GET", ""), (200, value.clone()));
         run(killed);
-        assert_eq!(until_answered(at[killed], "GET", ""), (200, value));
+        assert_eq!(until_response(at[killed], "GET", ""), (200, value));
     }
-    assert_eq!(until_answered(at[1], "DELETE", "").0, 204);
-    assert_eq!(until_answered(at[2], "GET", "").0, 404);
-    assert_eq!(until_answered(at[2], "POST", "").0, 405);
+    assert_eq!(until_response(at[1], "DELETE", "").0, 204);
+    assert_eq!(until_response(at[2], "GET", "").0, 404);
+    assert_eq!(until_response(at[2], "POST", "").0, 405);
 
     // A truncated or invalid request changes nothing, and stops no node.
-    assert_eq!(until_answered(at[0], "PUT", "whole").0, 204);
+    assert_eq!(until_response(at[0], "PUT", "whole").0, 204);
     let half = "x".repeat(2_000);
     break_off(
         at[0],
         &format!("PUT /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 5000\r\n\r\n{half}"),
     );
     let long = "x".repeat(1_000_001);
-    assert_eq!(until_answered(at[0], "PUT", &long).0, 400);
+    assert_eq!(until_response(at[0], "PUT", &long).0, 400);
     let endless =
         "GET /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 1000000000000000000\r\n\r\n";
     break_off(at[0], endless);
-    assert_eq!(until_answered(at[0], "GET", ""), (200, "whole".into()));
+    assert_eq!(until_response(at[0], "GET", ""), (200, "whole".into()));
 
     // A client that knows the present version gets the next one.
     let known = get(at[1], "/greeting?after=0");
     let (_, version) = known.split_once("\r\nversion: ").unwrap();
     let target = format!("/greeting?after={}", version.lines().next().unwrap());
     let waiting = std::thread::spawn(move || get(at[1], &target));
-    assert_eq!(until_answered(at[2], "PUT", "next").0, 204);
+    assert_eq!(until_response(at[2], "PUT", "next").0, 204);
     let next = waiting.join().unwrap();
     assert!(next.ends_with("\r\n\r\nnext"), "{next}");
     let refused = get(at[1], "/greeting?after=tomorrow");
@@ -338,14 +338,14 @@ fn a_store_answers_over_http_at_every_node_while_others_are_killed() {
 
 /// A service manager stops every node this way at each upgrade.
 #[test]
-fn a_store_that_is_told_to_stop_answers_open_requests_first() {
+fn a_store_that_is_told_to_stop_completes_open_requests_first() {
     let _alone = alone();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 1);
     let at = free_addresses(1)[0];
     let node = store.listen(&["run", "1", &at.to_string()]);
-    assert_eq!(until_answered(at, "GET", "").0, 404);
+    assert_eq!(until_response(at, "GET", "").0, 404);
 
     let mut open = TcpStream::connect(at).unwrap();
     let head = "PUT /greeting HTTP/1.1\r\nhost: store\r\nexpect: 100-continue";

@@ -60,7 +60,7 @@ fn measured(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) -> Stats {
 
 /// One test, because the counter counts for the whole process.
 #[test]
-fn a_transaction_costs_what_the_one_before_it_did_and_leaves_nothing() {
+fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
     for presumption in [
         Presumption::Abort,
         Presumption::Commit,

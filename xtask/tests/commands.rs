@@ -105,7 +105,7 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[test]
-fn what_cannot_be_done_is_one_line_and_status_2() {
+fn invalid_input_gives_one_line_and_status_2() {
     let empty = TestDir::new();
     for words in [
         &["cluster", "--nodes", "0"][..],
@@ -183,7 +183,7 @@ fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
 }
 
 #[test]
-fn certificates_are_made_once_and_a_key_that_others_read_is_refused() {
+fn certificates_are_made_once_and_a_key_that_others_read_is_rejected() {
     let directory = TestDir::new();
     let made = xtask(&["certs", directory.text(), "--nodes", "2"]);
     assert!(made.status.success(), "{}", text(&made.stderr));
@@ -427,7 +427,7 @@ fn a_killed_command_leaves_no_process_behind() {
 
 /// As by a build during the measurement: nodes that start later are of the same version.
 #[test]
-fn a_cluster_goes_on_when_its_program_is_replaced() {
+fn a_cluster_continues_when_its_program_is_replaced() {
     let directory = TestDir::new();
     let program = directory.path().join("measured");
     // Not by this process: while it writes a program, a child of another test may hold the file open.
@@ -459,7 +459,7 @@ fn a_cluster_goes_on_when_its_program_is_replaced() {
 }
 
 #[test]
-fn a_source_that_cannot_be_written_is_refused_with_the_way_out() {
+fn a_source_that_cannot_be_written_is_rejected_with_the_remedy() {
     let directory = TestDir::new();
     let output = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["cluster", "--out", directory.text()])
@@ -474,7 +474,7 @@ fn a_source_that_cannot_be_written_is_refused_with_the_way_out() {
 }
 
 #[test]
-fn compare_fails_for_what_is_worse_and_for_nothing_else() {
+fn compare_fails_only_for_regressions() {
     let directory = TestDir::new();
     let sample = include_str!("../../bench/testdata/report.json");
     let mut report: serde_json::Value = serde_json::from_str(sample).expect("it is JSON");

@@ -1,5 +1,5 @@
-//! Fuzz tests of the decoders for every protocol's messages and records. What they accept can be encoded and
-//! decoded again with the same result; everything else is a typed error.
+//! Fuzz tests of the decoders for every protocol's messages and records. A value that they accept
+//! can be encoded and decoded again with the same result; everything else is a typed error.
 #![allow(clippy::unwrap_used)]
 
 use bench::{

@@ -10,7 +10,7 @@ use std::{
     fs,
     net::{TcpListener, UdpSocket},
     os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Command, Output},
     thread,
     time::{Duration, Instant},
@@ -72,7 +72,7 @@ impl Cluster {
         said
     }
 
-    /// Standard error of a command that was refused.
+    /// Standard error of a command that was rejected.
     fn refused(&self, words: &[&str]) -> String {
         let output = self.run(words);
         let said = String::from_utf8(output.stderr).unwrap();
@@ -367,7 +367,7 @@ fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
 }
 
 #[test]
-fn a_new_node_among_the_founders_is_refused_by_the_check_and_by_the_start() {
+fn a_new_node_among_the_initial_members_is_rejected_by_the_check_and_by_the_start() {
     let cluster = Cluster::new();
     cluster.done(&["node", "--config", "3.toml", "--format"]);
     let file = cluster.file("3.toml");
@@ -526,7 +526,7 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
 
 /// A group with fixed members cannot readmit a node, and the rest of the directory is intact.
 #[test]
-fn a_damaged_founding_file_is_replaced_by_that_of_another_founder() {
+fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
     let cluster = Cluster::new();
     let at: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let found = ["found", "new", "--algorithm", "twophase", "--at"];
@@ -551,7 +551,7 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_founder() {
     cluster.done(&check);
 }
 
-/// As after a `--rejoin` that the group did not answer.
+/// As after a `--rejoin` to which the group did not respond.
 #[test]
 fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
     let cluster = Cluster::new();
@@ -576,7 +576,7 @@ fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
 /// Otherwise plain two-phase commit would be bootstrapped instead of the shards, and claim the
 /// directory permanently.
 #[test]
-fn shards_with_a_coordinator_elsewhere_are_refused() {
+fn shards_with_a_coordinator_elsewhere_are_rejected() {
     let cluster = Cluster::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();

@@ -28,7 +28,7 @@ const CLUSTER: ClusterId = ClusterId(0x5ec);
 /// Time limit after which a node counts as broken; a working one needs much less.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one attempt to connect.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Three Raft nodes, each a process, in a temporary directory.
 struct Nodes {
@@ -124,17 +124,18 @@ impl Nodes {
         Client::connect(self.addresses.clone(), identity, limits, None).expect("a free port")
     }
 
-    /// Waits until every node accepts a new connection with `identity`, or until every node refuses it.
+    /// Waits until every node accepts a new connection with `identity`, or until every node rejects
+    /// it.
     async fn until_all(&self, let_in: bool, identity: &Identity) {
         let until = Instant::now() + TIMEOUT;
         for node in self.addresses.keys() {
             loop {
                 let client = self.client(identity);
                 let body = kv::encode(&kv::Operation::WhoLeads {});
-                let called = client.call_at(*node, ClientId(1), Sequence(1), body, ANSWER_WITHIN);
+                let called = client.call_at(*node, ClientId(1), Sequence(1), body, CONNECT_WITHIN);
                 let is_in = match called.await {
                     Ok(_) => Some(true),
-                    // A node that is too slow to answer refuses nothing.
+                    // A timeout is not a rejection.
                     Err(CallError::Unreachable { reason, .. }) if !reason.contains("in time") => {
                         Some(false)
                     }
@@ -174,8 +175,9 @@ async fn until_written(written: &watch::Sender<u64>, more: u64) {
     assert!(reached.await.is_ok(), "nothing is written");
 }
 
-/// NW-08, X9: the authority of a running cluster is exchanged by files and SIGHUP, while clients write. No
-/// request fails, no node restarts, and at the end certificates of the old authority are refused.
+/// NW-08, X9: the authority of a running cluster is exchanged by files and SIGHUP, while clients
+/// write. No request fails, no node restarts, and at the end certificates of the old authority are
+/// rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
     let authority = || ClusterCa::generate(CLUSTER).expect("randomness");
@@ -195,7 +197,7 @@ async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
         nodes.certify(*id, &new);
     }
     nodes.hang_up();
-    // Such a client refuses every certificate of the old authority.
+    // Such a client rejects every certificate of the old authority.
     let after = customer(&new);
     nodes.until_all(true, &after).await;
     let new_load = load(nodes.client(&after), &stop_new, &written);

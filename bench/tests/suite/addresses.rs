@@ -15,7 +15,7 @@ use net_quic::{
 };
 use std::time::Duration;
 
-/// Between two attempts at a change that is refused for now.
+/// The pause before retrying a change that was rejected temporarily.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Removes a member, although a busy machine may elect another leader meanwhile.
@@ -41,7 +41,7 @@ async fn remove(operator: &Client, node: NodeId) {
 async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options: A::Options) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
-    let before = group.client_of_founders();
+    let before = group.client_of_initial_members();
     let mut session = before.session(TIMEOUT).await.unwrap();
     let mut put = async |value: &'static str| {
         let (key, value) = (Bytes::from("key"), Bytes::from(value));
@@ -54,7 +54,13 @@ async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options
     group.lead(4).await;
     put("two").await.unwrap();
     drop(before.session(TIMEOUT).await.unwrap());
-    drop(group.client_of_founders().session(TIMEOUT).await.unwrap());
+    drop(
+        group
+            .client_of_initial_members()
+            .session(TIMEOUT)
+            .await
+            .unwrap(),
+    );
 
     group.grow(5..=6).await;
     put("three").await.unwrap();
@@ -73,20 +79,20 @@ async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_know_the_founders_follow_a_raft_group() {
+async fn clients_that_know_the_initial_members_follow_a_raft_group() {
     let options = raft::Options::default();
     clients_that_know_the_founders_follow_the_group::<raft::Raft>(options).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_know_the_founders_follow_a_multipaxos_group() {
+async fn clients_that_know_the_initial_members_follow_a_multipaxos_group() {
     let options = multipaxos::Options::default();
     clients_that_know_the_founders_follow_the_group::<multipaxos::MultiPaxos>(options).await;
 }
 
 /// Every address in the log is wrong, and only a leader could change that. So nodes also try the addresses
 /// that the operator configures.
-async fn all_members_move_at_once<A: LogProtocol>(options: A::Options) {
+async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     group.grow(4..=6).await;
@@ -130,11 +136,11 @@ async fn all_members_move_at_once<A: LogProtocol>(options: A::Options) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_of_a_raft_group_move_at_once() {
-    all_members_move_at_once::<raft::Raft>(raft::Options::default()).await;
+async fn all_members_of_a_raft_group_move_concurrently() {
+    all_members_move_concurrently::<raft::Raft>(raft::Options::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_of_a_multipaxos_group_move_at_once() {
-    all_members_move_at_once::<multipaxos::MultiPaxos>(multipaxos::Options::default()).await;
+async fn all_members_of_a_multipaxos_group_move_concurrently() {
+    all_members_move_concurrently::<multipaxos::MultiPaxos>(multipaxos::Options::default()).await;
 }

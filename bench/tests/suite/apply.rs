@@ -15,14 +15,14 @@ use std::iter::Once;
 
 /// Adds up numbers. Its first version panics at zero.
 struct Sum {
-    mended: bool,
+    fixed: bool,
     sum: u64,
 }
 
 impl StateMachine for Sum {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         let number: u64 = str::from_utf8(command).unwrap().parse().unwrap();
-        assert!(self.mended || number > 0, "zero was not expected");
+        assert!(self.fixed || number > 0, "zero was not expected");
         self.sum += number;
         self.sum.to_string().into()
     }
@@ -35,13 +35,13 @@ impl StateMachine for Sum {
     }
 }
 
-async fn an_application_panics_and_is_mended(placement: Placement) {
+async fn an_application_panics_and_is_fixed(placement: Placement) {
     let cluster = TestDir::new(1);
 
-    let start = async |mended| {
+    let start = async |fixed| {
         let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;
-        let machine = Sum { mended, sum: 0 };
+        let machine = Sum { fixed, sum: 0 };
         node::start_replica(settings, Limits::default(), machine)
             .await
             .unwrap()
@@ -81,11 +81,11 @@ async fn an_application_panics_and_is_mended(placement: Placement) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_on_a_task_of_its_own_panics_and_is_mended() {
-    an_application_panics_and_is_mended(Placement::Apart).await;
+async fn an_application_on_a_task_of_its_own_panics_and_is_fixed() {
+    an_application_panics_and_is_fixed(Placement::Apart).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_on_the_protocols_task_panics_and_is_mended() {
-    an_application_panics_and_is_mended(Placement::Together).await;
+async fn an_application_on_the_protocols_task_panics_and_is_fixed() {
+    an_application_panics_and_is_fixed(Placement::Together).await;
 }

@@ -28,11 +28,15 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
     let links: BTreeMap<u16, _> = (1..=3).map(|id| (id, LinkControl::new(1))).collect();
     for id in 1..=3 {
         group.stop(id).await;
-        until_free(group.founders[&NodeId(id)]).await;
+        until_free(group.initial_members[&NodeId(id)]).await;
         let link = links[&id].clone();
         group.start(id, |settings| settings.link = Some(link)).await;
     }
-    let mut session = group.client_of_founders().session(TIMEOUT).await.unwrap();
+    let mut session = group
+        .client_of_initial_members()
+        .session(TIMEOUT)
+        .await
+        .unwrap();
     let mut put = async || {
         let (key, value) = (Bytes::from("key"), Bytes::from("value"));
         let called = session.call(kv::encode(&Operation::Put { key, value }));

@@ -78,7 +78,7 @@ impl Formatted {
 /// Otherwise node 1 would lead alone with the promises it made to the others, and acknowledge commands that
 /// they never get.
 #[tokio::test]
-async fn a_start_with_other_founders_or_another_protocol_is_refused_by_name() {
+async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_name() {
     let group = Formatted::new();
     group.run(&[1, 2, 3]).await;
     for founders in [&[1][..], &[1, 2]] {
@@ -97,16 +97,16 @@ async fn a_start_with_other_founders_or_another_protocol_is_refused_by_name() {
 
 /// Nothing was promised yet, so a mistake in the list of initial members can be corrected.
 #[tokio::test]
-async fn the_founders_of_a_node_that_has_written_nothing_may_be_said_anew() {
+async fn the_initial_members_of_a_node_that_has_written_nothing_may_be_changed() {
     let group = Formatted::new();
     let alone = group.start::<Raft>(1, &[1, 2]).await.unwrap();
     alone.shutdown().await.unwrap();
     group.run(&[1, 2, 3]).await;
 }
 
-/// Whether node 2 refuses the disk of node 3, and the two elect no leader.
-async fn is_refused(two: RunningNode<Raft>, three: RunningNode<Raft>) {
-    until("the blank disk is refused", || {
+/// Whether node 2 rejects the disk of node 3, and the two elect no leader.
+async fn is_rejected(two: RunningNode<Raft>, three: RunningNode<Raft>) {
+    until("the blank disk is rejected", || {
         two.stats().count(Counter::OtherDisk) > 1
     })
     .await;
@@ -123,7 +123,7 @@ async fn a_blank_disk_does_not_vote_for_one_that_another_node_has_met() {
     // Both have been restarted, so they know each other only from their disks.
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
-    is_refused(two, three).await;
+    is_rejected(two, three).await;
     group.run(&[1, 2]).await;
 }
 
@@ -143,7 +143,7 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
     three.shutdown().await.unwrap();
 
     cluster.format(NodeId(3));
-    is_refused(start(2).await, start(3).await).await;
+    is_rejected(start(2).await, start(3).await).await;
 }
 
 /// The same for nodes that were formatted one by one, once the operator has named the disks.
@@ -174,7 +174,7 @@ async fn disks_can_be_named_by_hand() {
     group.directory.format(NodeId(3));
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
-    is_refused(two, three).await;
+    is_rejected(two, three).await;
 
     // The list may contain the node itself.
     node::name_disks(

@@ -37,7 +37,7 @@ fn in_memory_every_node_decides_without_a_timer() {
 }
 
 #[test]
-fn in_process_every_client_is_answered() {
+fn in_process_every_client_gets_a_response() {
     struct Each;
     impl Visitor for Each {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
@@ -52,7 +52,7 @@ fn in_process_every_client_is_answered() {
 }
 
 #[test]
-fn on_real_endpoints_and_disks_a_client_is_answered() {
+fn on_real_endpoints_and_disks_a_client_gets_a_response() {
     struct Each;
     impl Visitor for Each {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {

@@ -17,8 +17,8 @@ const CLIENTS: u32 = 20;
 const OPERATIONS: u64 = 50;
 const KEYS: u64 = 3;
 
-/// The history and its clock, which ticks at every call and answer: the finest real-time order that clients
-/// can observe.
+/// The history and its clock, which ticks at every call and response: the finest real-time order
+/// that clients can observe.
 #[derive(Clone, Default)]
 struct Recorder(Arc<Mutex<(History, u64)>>);
 

@@ -29,7 +29,7 @@ fn handles<A: Runnable>(nodes: &[Running<A>]) -> Vec<Handle> {
     nodes.iter().map(|node| node.handle().clone()).collect()
 }
 
-/// Retries until the answer is final.
+/// Retries until the response is final.
 async fn ask(nodes: &[Handle], client: &mut Client) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
@@ -263,7 +263,7 @@ async fn five_regions_keep_one_leader() {
     stays_calm::<multipaxos::MultiPaxos>(&planet, 5).await;
 }
 
-/// Timeouts follow the links between voters, which are short here. The learner's answers take
+/// Timeouts follow the links between voters, which are short here. The learner's responses take
 /// longer.
 #[tokio::test(start_paused = true)]
 async fn a_distant_learner_becomes_a_voter() {

@@ -21,7 +21,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let load = Load::start(&group.clients);
     load.goes_on(200).await;
 
-    // Requests that are impossible or too early are refused with their reason.
+    // Requests that are impossible or too early are rejected with their reason.
     let unknown = operator.promote(NodeId(9), TIMEOUT).await;
     assert_eq!(unknown, Err(ManageError::Impossible));
     let disk = group.format(4);
@@ -58,7 +58,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let member = net_quic::member(NodeId(4), disk, address);
     group.add(member).await;
     group.promote(4).await;
-    // The answer comes from the leader; the new node learns of it one message later.
+    // The response comes from the leader; the new node learns of it one message later.
     until("it votes, and applies what the others do", || {
         let of = |id| {
             group.nodes[&id]
@@ -108,7 +108,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     load.goes_on(50).await;
     group.stop(4).await;
 
-    // The same node number with another disk is not the member: the others refuse its connections.
+    // The same node number with another disk is not the member: the others reject its connections.
     fs::rename(
         group.directory.data(NodeId(4)),
         group.directory.scratch("kept"),
@@ -162,7 +162,7 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
     load.goes_on(200).await;
-    let address = group.founders[&NodeId(2)];
+    let address = group.initial_members[&NodeId(2)];
     group.stop(2).await;
     fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
     load.goes_on(50).await;
@@ -213,7 +213,7 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
-    let (second, address) = (NodeId(2), group.founders[&NodeId(2)]);
+    let (second, address) = (NodeId(2), group.initial_members[&NodeId(2)]);
     until("the first node has kept the disk of the second", || {
         let founding = Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&second))
@@ -258,7 +258,7 @@ async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
-    let founders = group.founders.clone();
+    let initial_members = group.initial_members.clone();
     until("the first node has kept the disk of the third", || {
         let founding = Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
         founding.is_some_and(|founding| founding.disks.contains_key(&NodeId(3)))
@@ -268,21 +268,21 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     group.grow(4..=5).await;
     group.stop(3).await;
     fs::remove_dir_all(group.directory.data(NodeId(3))).unwrap();
-    let member = net_quic::member(NodeId(3), group.format(3), founders[&NodeId(3)]);
+    let member = net_quic::member(NodeId(3), group.format(3), initial_members[&NodeId(3)]);
     let entry = group.readmit(member).await;
     let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
     for id in [2, 4, 5] {
         group.stop(id).await;
     }
 
-    let third = Some(founders[&NodeId(3)]);
+    let third = Some(initial_members[&NodeId(3)]);
     group.join(3, Joins::Again(entry), third).await;
     group
-        .join(1, Joins::Founds, Some(founders[&NodeId(1)]))
+        .join(1, Joins::Founds, Some(initial_members[&NodeId(1)]))
         .await;
-    let refused = || group.nodes[&1].stats().count(Counter::OtherDisk);
+    let rejected = || group.nodes[&1].stats().count(Counter::OtherDisk);
     until("it is turned away, or has voted", || {
-        refused() > 2 || group.leader().is_some()
+        rejected() > 2 || group.leader().is_some()
     })
     .await;
     assert_eq!(group.leader(), None);
@@ -290,7 +290,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     // Once the third node has caught up, the first one takes it although its own log names no disk.
     group.stop(1).await;
     group
-        .join(2, Joins::Founds, Some(founders[&NodeId(2)]))
+        .join(2, Joins::Founds, Some(initial_members[&NodeId(2)]))
         .await;
     for (id, address) in others {
         group.join(id, Joins::New, Some(address)).await;
@@ -298,7 +298,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     group.promote(3).await;
     group.lead(3).await;
     group
-        .join(1, Joins::Founds, Some(founders[&NodeId(1)]))
+        .join(1, Joins::Founds, Some(initial_members[&NodeId(1)]))
         .await;
     until("the first node has caught up", || {
         group.nodes[&1]
@@ -308,8 +308,9 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     .await;
 }
 
-/// The log of the first node names a disk that the fourth has lost since. It refused the new one for as long as that led, and no
-/// leader was elected where only that one could be.
+/// The first node's log lists a disk that the fourth has since lost. Regression test: it rejected
+/// the new disk while the fourth node led, so there was no leader if only that node could be
+/// elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
@@ -332,7 +333,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     group.promote(4).await;
     group.lead(4).await;
 
-    let first = group.founders[&NodeId(1)];
+    let first = group.initial_members[&NodeId(1)];
     group.join(1, Joins::Founds, Some(first)).await;
     until("the first node has caught up", || {
         group.nodes[&1]

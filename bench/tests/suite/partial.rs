@@ -16,7 +16,7 @@ fn show(shape: Shape, name: &str, verdict: Verdict) {
 /// Multi-Paxos recovers within four election timeouts in all three cases, and its leader
 /// stabilizes. Raft's results, with and without its two remedies, are printed.
 #[test]
-fn multipaxos_goes_on_in_every_case_of_partial_connectivity() {
+fn multipaxos_continues_in_every_case_of_partial_connectivity() {
     println!(
         "{:<21} {:<38} {:>9} {:>7}",
         "shape", "algorithm", "progress", "leaders"

@@ -69,7 +69,7 @@ async fn nodes_of_multi_paxos_are_ready_without_a_client() {
 
 /// In a rolling upgrade the next node is stopped then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_node_is_ready_when_it_has_what_was_written_meanwhile() {
+async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
     let cluster = TestDir::new(3);
     let mut running = Vec::new();
     for id in 1..=3 {

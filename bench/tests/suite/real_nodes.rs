@@ -1,5 +1,5 @@
-//! Three real nodes on loopback, with a log on disk: they answer, and a stopped one comes back from
-//! its directory.
+//! Three real nodes on loopback, with a log on disk: they serve clients, and a stopped one restarts
+//! from its directory.
 
 #![allow(clippy::unwrap_used)]
 
@@ -121,8 +121,8 @@ async fn a_multipaxos_node_comes_back_from_its_directory() {
     a_node_comes_back_from_its_directory::<multipaxos::MultiPaxos>().await;
 }
 
-/// The coordinator and a participant stop and restart between transfers. In the end every node holds exactly
-/// what was committed.
+/// The coordinator and a participant stop and restart between transfers. In the end every node
+/// holds exactly the committed transfers.
 #[tokio::test]
 async fn transfers_survive_the_nodes_that_made_them() {
     let directory = TestDir::formatted_separately(3);
@@ -152,8 +152,8 @@ async fn transfers_survive_the_nodes_that_made_them() {
     }
 }
 
-/// The coordinator commits a transfer, and its answer is lost. It remembers no calls: the money would move once more with each
-/// attempt of the session.
+/// The coordinator commits a transfer, and its response is lost. It does not deduplicate calls, so
+/// each retry by the session would move the money again.
 #[tokio::test]
 async fn a_session_makes_no_transfer_twice() {
     let directory = TestDir::formatted_separately(3);
@@ -169,7 +169,8 @@ async fn a_session_makes_no_transfer_twice() {
     let addresses = introduce(nodes.values());
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
     transfer(&client, CLIENT, &mut 0, 1).await;
-    // However busy the first node is, no other is asked: the call goes to the one that has answered.
+    // However busy the first node is, no other is asked: the call goes to the one that has
+    // responded.
     let patient = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
     let mut session = client.session_with(patient).await.unwrap();
     link.command("loss clients 100%").unwrap();

@@ -65,10 +65,10 @@ fn the_same_seed_takes_the_same_steps() {
     repeats::<OverRaft>(1_000..1_010);
 }
 
-/// A planted bug: a coordinator that writes nothing answers without proof that it still leads.
+/// A planted bug: a coordinator that writes nothing responds without proof that it still leads.
 #[cfg(feature = "faults")]
 #[test]
-fn answering_without_proof_of_leadership_is_found() {
+fn responding_without_proof_of_leadership_is_found() {
     use consensus_core::sim::first_violation;
     const SEEDS: u64 = 100;
     let plant = |options: &mut <OverRaft as Algorithm>::Options| options.unproven = true;
@@ -89,7 +89,7 @@ struct Deposed {
     outcomes: Vec<(NodeId, Transaction, atomic_commit::Outcome)>,
     /// The machines that have said that they coordinate no more.
     moved: Vec<NodeId>,
-    /// When a client last received an answer, and a participant the outcome.
+    /// When a client last received a response, and a participant the outcome.
     answered: Time,
     told: Time,
 }
@@ -229,8 +229,8 @@ impl Deposed {
         );
     }
 
-    /// Sends the deposed coordinator an inquiry about a transaction of which it has no record. Returns the
-    /// number of its answers within ten seconds.
+    /// Sends the deposed coordinator an inquiry about a transaction of which it has no record.
+    /// Returns the number of its responses within ten seconds.
     fn ask_the_deposed(&mut self) -> u64 {
         let before = self.world.sent_of("Decision");
         let message = Message::ToHosted(twophase::Message::Inquire {
@@ -245,10 +245,10 @@ impl Deposed {
     }
 }
 
-/// TP-32, inquiries: a deposed coordinator without a record does not answer, because nothing proves that it
-/// still leads.
+/// TP-32, inquiries: a deposed coordinator without a record does not respond, because nothing
+/// proves that it still leads.
 #[test]
-fn tp32_a_deposed_host_answers_nobody() {
+fn tp32_a_deposed_host_responds_to_no_inquiry() {
     let mut deposed = Deposed::new(Options::default());
     deposed.depose();
     assert_eq!(deposed.ask_the_deposed(), 0);
@@ -267,8 +267,8 @@ fn tp32_is_caught_where_the_proof_is_left_out() {
     assert_ne!(deposed.ask_the_deposed(), 0);
 }
 
-/// TP-32, decisions: what a deposed coordinator decided without its group never commits, and its successor
-/// reports the outcome to participants that voted for it.
+/// TP-32, decisions: a decision that a deposed coordinator made without its group never commits,
+/// and its successor reports the outcome to participants that voted for it.
 #[test]
 fn tp32_a_late_proposal_of_a_deposed_host_never_commits() {
     let mut deposed = Deposed::new(Options::default());
@@ -302,8 +302,8 @@ fn a_deposed_host_says_that_it_coordinates_no_more() {
     assert!(deposed.moved.contains(&deposed.old), "nothing was said");
 }
 
-/// The additional cost is one round of the group: a client is answered after four delays instead of two, and
-/// participants know after five instead of three.
+/// The additional cost is one round of the group: a client gets its response after four delays
+/// instead of two, and participants know after five instead of three.
 #[test]
 fn a_commit_takes_two_delays_more_than_one_machine_would() {
     let mut cluster = Deposed::new(Options::default());

@@ -19,9 +19,9 @@ use consensus_core::{
     },
 };
 
-/// ST-02, S1, S2: every image of a crash that left a torn tail is opened, one more record is
-/// acknowledged, and the power fails a second time at every step of that, keeping any subset of what
-/// was not synced. Nothing acknowledged is lost, before the first crash or after.
+/// ST-02, S1, S2: every crash image with a torn tail is opened, one more record is acknowledged,
+/// and the power fails a second time at every step of that, keeping any subset of the unsynced
+/// writes. No acknowledged record is lost, before the first crash or after.
 #[test]
 fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
     let disk = formatted();
@@ -59,7 +59,7 @@ fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
 }
 
 /// P2, S2: the process is killed at any step, the operating system keeps running, and a new process
-/// opens the log. Most of what it finds is only in the page cache, but it reports everything as
+/// opens the log. Most of the records are only in the page cache, but it reports everything as
 /// durable. Then the power fails at any later step, and loses any subset of the unsynced writes.
 /// Every record reported as durable survives. This includes records that fill their segment
 /// exactly, so that recovery truncates nothing.

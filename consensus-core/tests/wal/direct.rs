@@ -67,7 +67,7 @@ fn the_files_are_those_of_a_log_without_direct_writes() {
 }
 
 #[test]
-fn no_crash_loses_what_was_acknowledged() {
+fn no_crash_loses_an_acknowledged_record() {
     let disk = direct(BLOCK);
     disk.record();
     let (mut opened, reports) = open(&disk);

@@ -46,7 +46,8 @@ fn write(opened: &mut Opened, reports: &Reports, mut wait: impl FnMut(u64, &Told
     reports.now()
 }
 
-/// After a crash that keeps any subset of what was not synced, the log holds what was acknowledged.
+/// After a crash that keeps any subset of the unsynced writes, the log holds every acknowledged
+/// record.
 fn survives(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
     let state = disk.state().clone();
     // All subsets of a few changes. Of many changes: none, all, each one alone, and all but each one.
@@ -125,7 +126,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
         };
         fail(&disk, Some(failing));
         let reports = Reports::default();
-        let (told, refused) = match open_with(&disk, &reports, small()) {
+        let (told, rejected) = match open_with(&disk, &reports, small()) {
             Ok(mut opened) => {
                 write(&mut opened, &reports, |_, _| {});
                 // Stopping writes as well.
@@ -145,7 +146,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
         // Reading or removing leftovers may fail, and so may reserving space for later.
         let harmless = [Operation::Read, Operation::Remove, Operation::Allocate];
         assert!(
-            refused || told.failure.is_some() || harmless.contains(&failed),
+            rejected || told.failure.is_some() || harmless.contains(&failed),
             "{case}: nobody was told"
         );
         fail(&disk, None);
@@ -188,9 +189,9 @@ fn a_signal_at_any_call_is_not_noticed() {
 
 /// ST-14, S9: the disk is full from the nth call on, and has space again a little later. Nothing is
 /// acknowledged early or lost, and the node resumes without stopping. Only a sync that fails on a
-/// full disk is an error, because it is unknown what it wrote.
+/// full disk is an error, because it is unknown which bytes it wrote.
 #[test]
-fn st_14_a_disk_that_fills_up_at_any_call_goes_on_when_there_is_room() {
+fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
     let (mut met, mut images, mut full_at_start) = (Met::default(), 0, false);
     for nth in 1.. {
         let disk = formatted();
@@ -202,7 +203,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_goes_on_when_there_is_room() {
         fail(&disk, Some(failing));
         let reports = Reports::default();
         let opened = open_with(&disk, &reports, small());
-        let refused = opened.as_ref().is_err_and(|error| {
+        let rejected = opened.as_ref().is_err_and(|error| {
             let named = matches!(error, OpenError::Full { .. } | OpenError::Io { .. });
             assert!(named, "full from call {nth}: {error}");
             full_at_start |= matches!(error, OpenError::Full { .. });
@@ -228,7 +229,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_goes_on_when_there_is_room() {
         let told = reports.now();
         let case = format!("full from call {nth}, {failed:?}");
         let fatal = [Operation::Sync, Operation::SyncDir, Operation::SetLen];
-        if !refused && !fatal.contains(&failed) {
+        if !rejected && !fatal.contains(&failed) {
             assert_eq!(
                 (told.failure.clone(), told.durable()),
                 (None, Lsn(RECORDS)),

@@ -1,5 +1,5 @@
-//! Exhaustive tests of crashes and damage on a log of three records: every acknowledged record is there, or
-//! the log refuses to open and names file and offset.
+//! Exhaustive tests of crashes and damage on a log of three records: every acknowledged record is
+//! there, or opening fails with an error that names file and offset.
 
 use crate::{
     faulty_disk::{FaultyDisk, State},
@@ -28,7 +28,7 @@ fn damage(result: Result<u64, OpenError>) -> Damage {
 /// Every state of the disk during two starts, three records and a stop, each after a crash that keeps any
 /// subset of the unsynced changes: the log opens, and holds every acknowledged record (S1, S2, S14, ST-09).
 #[test]
-fn no_crash_loses_what_was_acknowledged() {
+fn no_crash_loses_an_acknowledged_record() {
     let disk = formatted();
     disk.record();
     let (mut opened, reports) = open(&disk);
@@ -42,7 +42,7 @@ fn no_crash_loses_what_was_acknowledged() {
 
 /// The same, over several changes of segment and a release that deletes all but the last.
 #[test]
-fn st_09_no_crash_during_a_change_of_segment_loses_what_was_acknowledged() {
+fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
     let disk = formatted();
     let reports = Reports::default();
     let options = Options {
@@ -69,7 +69,7 @@ fn st_09_no_crash_during_a_change_of_segment_loses_what_was_acknowledged() {
 /// The same while the log is being marked as unreadable for release 0.1.0: version 2 at byte 12 of
 /// its identity file.
 #[test]
-fn no_crash_lets_the_first_release_open_what_it_must_not() {
+fn no_crash_lets_the_first_release_open_an_incompatible_log() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     fill(&mut opened, &reports, 1..=1);
@@ -183,7 +183,7 @@ fn a_stopped_log_that_is_cut_does_not_open() {
 
 /// Every single flipped bit and every inverted byte of every file (S3, S4, S7).
 #[test]
-fn a_flipped_bit_is_found_or_harms_nobody() {
+fn a_flipped_bit_is_detected_or_harmless() {
     let mut cases = 0;
     for (image, sealed) in [(stopped(), 3), (crashed(), 2)] {
         for file in [segment(1), dir().join("identity")] {

@@ -49,10 +49,10 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
     }
 }
 
-/// S9: with a disk that stays full, the log acknowledges what fits into the reserve, keeps the rest, and goes
-/// on where it was when there is space.
+/// S9: with a disk that stays full, the log acknowledges the records that fit into the reserve,
+/// queues the others, and resumes when there is space.
 #[test]
-fn a_full_disk_loses_nothing_and_stops_nobody() {
+fn a_full_disk_loses_nothing_and_is_not_fatal() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
@@ -61,7 +61,7 @@ fn a_full_disk_loses_nothing_and_stops_nobody() {
     let told = reports.until("full", |told| !told.full.is_empty());
     assert_eq!((told.durable(), told.full), (Lsn(1), vec![true]));
     assert_eq!(opened.wal.backlog(), payload(2).len());
-    // Half a record was rolled back, and what was acknowledged is still there.
+    // The partial record was rolled back, and the acknowledged ones remain.
     let image = disk.state().crash(u64::MAX);
     assert_eq!(recovered(&image).unwrap(), 1);
     with(&disk, |_| {});
@@ -95,7 +95,7 @@ fn a_full_disk_takes_no_record_that_the_first_release_may_open() {
 /// DESIGN: a reserved segment leaves space for the records that a reclaim writes. Allocations fail and writes
 /// into reserved space succeed, as on a real disk.
 #[test]
-fn what_reclaims_room_can_be_written_on_a_full_disk() {
+fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     let disk = formatted();
     let reports = Reports::default();
     let options = Options {
@@ -225,7 +225,7 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
 /// After a failed sync the operating system marks pages as clean that are not on the disk. The next start
 /// finds them complete in memory; every record that it then reports as durable survives a loss of power.
 #[test]
-fn what_a_failed_sync_left_in_memory_is_written_anew_before_it_is_trusted() {
+fn data_that_a_failed_sync_left_in_memory_is_rewritten_before_it_is_trusted() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
@@ -273,7 +273,7 @@ fn three_nodes_have_room_on_a_small_volume() {
 #[test]
 fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchanged() {
     let way_out = "choose a data directory on a local disk";
-    let mut refused = 0;
+    let mut rejected = 0;
     for nth in 1..=12 {
         let disk = FaultyDisk::default();
         with(&disk, |faults| {
@@ -287,14 +287,14 @@ fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchange
         if disk.state().faults.failed != Some(Operation::SyncDir) {
             continue;
         }
-        refused += 1;
+        rejected += 1;
         let Err(FormatError::Io { source, .. }) = formatted else {
             panic!("call {nth}: {formatted:?}");
         };
         assert!(source.to_string().contains(way_out), "{source}");
         format_on(&disk, dir(), WHO, DiskId(2)).unwrap();
     }
-    assert!(refused >= 3, "the folder twice, the one above it once");
+    assert!(rejected >= 3, "the directory twice, the one above it once");
 }
 
 /// ST-17: three batches in one group, and its sync fails: none of the three is acknowledged, though
@@ -332,13 +332,13 @@ fn short_writes_are_continued() {
 #[test]
 fn a_start_that_fails_can_be_repeated() {
     let image = crashed();
-    let mut refused = 0;
+    let mut rejected = 0;
     for nth in 1..=4 {
         let disk = image.copy();
         with(&disk, |faults| faults.fail_sync = Some(nth));
         if let Err(error) = try_open(&disk, &Reports::default()) {
             assert!(matches!(error, OpenError::Io { .. }), "{error}");
-            refused += 1;
+            rejected += 1;
         }
         for kept in [0, u64::MAX] {
             let after = disk.state().crash(kept);
@@ -346,7 +346,7 @@ fn a_start_that_fails_can_be_repeated() {
             assert_eq!(recovered(&after).unwrap(), 3);
         }
     }
-    assert!(refused >= 3, "only {refused} syncs while opening");
+    assert!(rejected >= 3, "only {rejected} syncs while opening");
 }
 
 /// A record longer than a segment gets a segment of its own size.

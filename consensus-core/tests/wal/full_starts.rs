@@ -65,7 +65,7 @@ fn released_segments_make_room_for_a_start() {
 
 /// With no space at all, the start fails and nothing is lost.
 #[test]
-fn a_start_without_any_room_is_refused() {
+fn a_start_without_any_room_is_rejected() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     fill(&mut opened, &reports, 1..=3);
@@ -77,8 +77,8 @@ fn a_start_without_any_room_is_refused() {
         segment_bytes: 256 << 10,
         ..quiet()
     };
-    let refused = open_with(&full, &Reports::default(), options);
-    assert!(matches!(refused, Err(OpenError::Full { .. })));
+    let rejected = open_with(&full, &Reports::default(), options);
+    assert!(matches!(rejected, Err(OpenError::Full { .. })));
     full.state().faults.full_from = None;
     assert_eq!(recovered(&full).expect("there is room again"), 3);
 }

@@ -1,5 +1,5 @@
-//! Fuzz tests of damaged logs and snapshots: nothing panics, no false length makes the reader allocate
-//! memory, and whatever opens holds what was written.
+//! Fuzz tests of damaged logs and snapshots: nothing panics, no false length makes the reader
+//! allocate memory, and a file that opens holds the data that was written.
 //!
 //! An input is a list of edits of a file that a node has written: `(where, how)`, three bytes each. A
 //! generator of whole files would hardly ever get past the first checksum.

@@ -18,7 +18,7 @@ use consensus_core::{
 use std::{path::PathBuf, sync::Arc};
 use tempfile::TempDir;
 
-fn refused(disk: &FaultyDisk) -> OpenError {
+fn rejected(disk: &FaultyDisk) -> OpenError {
     let before = (disk.names(), disk.bytes(&segment(1)));
     let error = recovered(disk).expect_err("the log opens");
     let after = (disk.names(), disk.bytes(&segment(1)));
@@ -27,13 +27,13 @@ fn refused(disk: &FaultyDisk) -> OpenError {
     let (names, again): (Vec<_>, Vec<_>) = (names(&before.0), names(&after.0));
     assert!(
         names == again && before.1 == after.1,
-        "a refused log was changed"
+        "a rejected log was changed"
     );
     error
 }
 
 pub(crate) fn damage(disk: &FaultyDisk) -> Damage {
-    match refused(disk) {
+    match rejected(disk) {
         OpenError::Damaged(damage) => damage,
         other => panic!("not reported as damage: {other}"),
     }
@@ -146,7 +146,7 @@ fn rot_in_any_segment_names_the_first_lost_record() {
 
 /// ST-10, S12: an older copy of a segment, with valid checksums, replaces the newer one.
 #[test]
-fn st_10_an_older_copy_of_a_segment_is_refused() {
+fn st_10_an_older_copy_of_a_segment_is_rejected() {
     let disk = formatted();
     let reports = Reports::default();
     let options = Options {
@@ -168,7 +168,7 @@ fn st_10_an_older_copy_of_a_segment_is_refused() {
 
 /// ST-10: the newest segment is replaced by a copy from before a clean stop.
 #[test]
-fn st_10_an_older_copy_of_the_newest_segment_is_refused_after_a_stop() {
+fn st_10_an_older_copy_of_the_newest_segment_is_rejected_after_a_stop() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     fill(&mut opened, &reports, 1..=2);
@@ -182,7 +182,7 @@ fn st_10_an_older_copy_of_the_newest_segment_is_refused_after_a_stop() {
 /// ST-10: the identity file is replaced by a copy from an earlier start, whose boot number would be used a
 /// second time.
 #[test]
-fn st_10_an_older_copy_of_the_identity_is_refused() {
+fn st_10_an_older_copy_of_the_identity_is_rejected() {
     let disk = stopped();
     let identity = dir().join("identity");
     let older = disk.bytes(&identity);
@@ -190,7 +190,7 @@ fn st_10_an_older_copy_of_the_identity_is_refused() {
     fill(&mut opened, &reports, 4..=4);
     drop(opened);
     disk.put(&identity, older);
-    let OpenError::OlderCopy { file, why } = refused(&disk) else {
+    let OpenError::OlderCopy { file, why } = rejected(&disk) else {
         panic!("taken");
     };
     assert_eq!(file, identity);
@@ -200,7 +200,7 @@ fn st_10_an_older_copy_of_the_identity_is_refused() {
 /// ST-10: a segment from an earlier use of the same directory replaces a newer one with the same
 /// number.
 #[test]
-fn st_10_a_segment_of_another_branch_of_history_is_refused() {
+fn st_10_a_segment_of_another_branch_of_history_is_rejected() {
     let image = crashed();
     let (ours, theirs) = (image.copy(), image.copy());
     for (disk, byte) in [(&ours, 1), (&theirs, 2)] {
@@ -210,7 +210,7 @@ fn st_10_a_segment_of_another_branch_of_history_is_refused() {
         drop(open(disk));
     }
     ours.put(&segment(2), theirs.bytes(&segment(2)));
-    let error = refused(&ours);
+    let error = rejected(&ours);
     assert!(
         matches!(&error, OpenError::OlderCopy { file, .. } if *file == segment(2)),
         "{error}"
@@ -219,7 +219,7 @@ fn st_10_a_segment_of_another_branch_of_history_is_refused() {
 
 /// ST-11: a segment of another cluster, of another node, of another disk; and a segment with the wrong number.
 #[test]
-fn st_11_a_file_of_another_node_is_refused() {
+fn st_11_a_file_of_another_node_is_rejected() {
     let others = [
         (
             "cluster",
@@ -251,7 +251,7 @@ fn st_11_a_file_of_another_node_is_refused() {
         disk.put(&segment(1), other.bytes(&segment(1)));
         let OpenError::Foreign {
             what: found, file, ..
-        } = refused(&disk)
+        } = rejected(&disk)
         else {
             panic!("not foreign");
         };
@@ -259,7 +259,7 @@ fn st_11_a_file_of_another_node_is_refused() {
     }
     let disk = segments(small(), 6);
     disk.put(&segment(2), disk.bytes(&segment(3)));
-    let error = refused(&disk);
+    let error = rejected(&disk);
     assert!(matches!(&error, OpenError::OlderCopy { .. }), "{error}");
 }
 
@@ -324,7 +324,7 @@ fn a_missing_file_is_named() {
     assert_eq!(damage(&disk).file, dir().join("identity"));
 }
 
-/// Each record is found in its place. The last one is only sealed by what follows it.
+/// Each record is found in its place. The last one is sealed only by the next write.
 #[test]
 fn every_record_is_found_where_it_lies() {
     for (image, sealed) in [(crashed(), 2), (stopped(), 3), (segments(small(), 3), 3)] {

@@ -16,7 +16,7 @@ use consensus_core::{
 
 /// A full ZFS cannot delete files. The leftover file only wastes space.
 #[test]
-fn a_segment_that_cannot_be_deleted_stops_nobody() {
+fn a_segment_that_cannot_be_deleted_is_not_fatal() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     disk.state().faults.keeps_files = true;
@@ -46,6 +46,6 @@ fn a_directory_is_formatted_though_its_parent_cannot_be_synced() {
     let disk = FaultyDisk::default();
     disk.create_dir(dir()).expect("it can be made");
     disk.state().faults.unsynced = dir().parent().map(Into::into);
-    format_on(&disk, dir(), WHO, DiskId(0xd1)).expect("the folder was there before");
+    format_on(&disk, dir(), WHO, DiskId(0xd1)).expect("the directory was there before");
     assert_eq!(recovered(&disk).expect("it starts"), 0);
 }

@@ -56,7 +56,7 @@ fn an_acknowledged_record_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_record_that_nobody_waits_for_becomes_durable_by_itself() {
+fn an_unforced_record_becomes_durable_by_itself() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
@@ -150,11 +150,11 @@ fn a_log_is_open_once_at_a_time() {
         )
     };
     let first = open().unwrap();
-    let refused = open().map(drop).unwrap_err();
-    assert!(matches!(refused, OpenError::Locked { .. }));
+    let rejected = open().map(drop).unwrap_err();
+    assert!(matches!(rejected, OpenError::Locked { .. }));
     // There may be no other process.
-    let refused = refused.to_string();
-    assert!(refused.contains("this process"), "{refused}");
+    let rejected = rejected.to_string();
+    assert!(rejected.contains("this process"), "{rejected}");
     // An operator has deleted the lock file as a leftover.
     std::fs::remove_file(directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));

@@ -74,7 +74,7 @@ impl Registers {
 /// The live data exceeds the segment limit. It is rewritten only after as much new data has
 /// arrived, not continuously.
 #[test]
-fn a_log_whose_records_are_all_alive_is_not_written_anew_again_and_again() {
+fn a_log_whose_records_are_all_alive_is_not_rewritten_again_and_again() {
     let mut registers = Registers::new(&formatted());
     let asked = (0..20).take_while(|_| registers.reclaim()).count();
     assert!((1..20).contains(&asked), "asked {asked} times");
@@ -120,7 +120,7 @@ fn a_full_disk_asks_for_reclaiming_all_the_same() {
 /// An inactive group pins the oldest segment until its records are copied to the end of the log.
 /// After any crash, each record is there exactly once.
 #[test]
-fn no_crash_loses_records_that_are_written_anew_or_brings_the_old_ones_back() {
+fn no_crash_loses_records_that_are_rewritten_or_brings_the_old_ones_back() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     fill(&mut opened, &reports, 1..=3);
@@ -154,7 +154,7 @@ fn no_crash_loses_records_that_are_written_anew_or_brings_the_old_ones_back() {
 
 /// A group without a replica would keep everything that others have written since.
 #[test]
-fn the_log_is_short_again_when_the_records_of_a_silent_group_are_written_anew() {
+fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     const SILENT: GroupId = GroupId(9);
     let disk = formatted();
     let (mut opened, reports) = open(&disk);

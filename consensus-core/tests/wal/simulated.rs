@@ -103,7 +103,8 @@ pub(crate) fn stopped() -> FaultyDisk {
     disk.copy()
 }
 
-/// Opens the log and returns the number of its records, which must be an exact prefix of what was written.
+/// Opens the log and returns the number of its records, which must be an exact prefix of the
+/// written records.
 pub(crate) fn recovered(disk: &FaultyDisk) -> Result<u64, OpenError> {
     let opened = try_open(disk, &Reports::default())?;
     assert!(opened.boot > Boot(0));

@@ -38,7 +38,7 @@ pub(crate) fn chunks(index: u64) -> Vec<Bytes> {
 }
 
 pub(crate) fn store(disk: &FaultyDisk) -> SnapshotStore {
-    SnapshotStore::open(Arc::new(disk.clone()), dir(), WHO.cluster).expect("the folder opens")
+    SnapshotStore::open(Arc::new(disk.clone()), dir(), WHO.cluster).expect("the directory opens")
 }
 
 pub(crate) fn kept(disk: &FaultyDisk, index: u64) -> Manifest {
@@ -103,7 +103,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
 
 /// S15: damage to any byte is detected.
 #[test]
-fn a_damaged_snapshot_is_refused_by_name_and_left_alone() {
+fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
     let disk = FaultyDisk::default();
     kept(&disk, 5);
     let file = the_file(&disk);
@@ -143,10 +143,10 @@ fn a_full_disk_leaves_nothing_behind_and_costs_nothing_kept() {
     kept(&disk, 5);
     let store = store(&disk);
     disk.state().faults.full_files = true;
-    let refused = store.keep(&manifest(9), chunks(9).into_iter());
+    let rejected = store.keep(&manifest(9), chunks(9).into_iter());
     assert!(
-        matches!(refused, Err(SnapshotError::Io { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(SnapshotError::Io { .. })),
+        "{rejected:?}"
     );
     assert_eq!(disk.names().len(), 1);
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
@@ -201,7 +201,7 @@ fn a_snapshot_that_is_given_up_is_not_synced() {
 }
 
 #[test]
-fn a_snapshot_goes_when_the_log_rests_on_a_newer_one_and_nobody_reads_it() {
+fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reader() {
     let disk = FaultyDisk::default();
     let store = store(&disk);
     for index in [5, 9] {
@@ -231,10 +231,10 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_goes_later() {
     disk.state().faults.keeps_files = true;
     let store = store(&disk);
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
-    let refused = store.retire_before(manifest(9).id);
+    let rejected = store.retire_before(manifest(9).id);
     assert!(
-        matches!(refused, Err(SnapshotError::Io { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(SnapshotError::Io { .. })),
+        "{rejected:?}"
     );
     assert_eq!(disk.names().len(), 4);
     disk.state().faults.keeps_files = false;
@@ -270,7 +270,7 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
 }
 
 #[test]
-fn a_damaged_snapshot_goes_when_the_log_rests_on_a_newer_one() {
+fn a_damaged_snapshot_is_deleted_when_the_log_depends_on_a_newer_one() {
     let disk = FaultyDisk::default();
     kept(&disk, 5);
     disk.damage(&the_file(&disk), |bytes| bytes[60] ^= 1);
@@ -308,7 +308,7 @@ fn a_copy_is_the_same_snapshot_and_comes_once() {
 }
 
 #[test]
-fn a_copy_that_is_not_what_was_announced_is_never_kept() {
+fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     let (one, two) = (FaultyDisk::default(), FaultyDisk::default());
     let manifest = kept(&one, 5);
     let mut bytes = one.bytes(&the_file(&one));
@@ -329,7 +329,7 @@ fn a_copy_that_is_not_what_was_announced_is_never_kept() {
 }
 
 #[test]
-fn another_clusters_snapshot_is_refused() {
+fn another_clusters_snapshot_is_rejected() {
     let disk = FaultyDisk::default();
     kept(&disk, 5);
     let other = consensus_core::ClusterId(0xbad);

@@ -60,12 +60,12 @@ fn successors(cluster: &Cluster, before: usize) -> Vec<u16> {
     asked.collect()
 }
 
-fn refusals(cluster: &Cluster) -> Vec<Reason> {
-    let refused = cluster.events(1).filter_map(|event| match event {
+fn rejections(cluster: &Cluster) -> Vec<Reason> {
+    let rejected = cluster.events(1).filter_map(|event| match event {
         Event::Rejected { reason, .. } => Some(reason.clone()),
         _ => None,
     });
-    refused.collect()
+    rejected.collect()
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_named_target_leads_once_it_has_caught_up() {
     transfer(&mut cluster, Some(3));
     cluster.run(300 * MILLISECOND);
     assert_eq!(successors(&cluster, before), [0; 0]);
-    assert_eq!(refusals(&cluster), [Reason::TransferFailed]);
+    assert_eq!(rejections(&cluster), [Reason::TransferFailed]);
     assert_eq!(cluster.leaders(), [1]);
     cluster.run(20_000 * MILLISECOND);
     transfer(&mut cluster, Some(3));
@@ -105,13 +105,13 @@ fn the_voters_that_have_the_data_cannot_all_be_removed() {
     };
     // Any three of 1, 3, 4 and 5 have the data, and no fewer elect a leader.
     remove(&mut cluster, 2);
-    assert_eq!(refusals(&cluster), []);
+    assert_eq!(rejections(&cluster), []);
     remove(&mut cluster, 3);
     let behind = Reason::TooFarBehind { node: NodeId(4) };
-    assert_eq!(refusals(&cluster), [behind]);
+    assert_eq!(rejections(&cluster), [behind]);
     cluster.run(20_000 * MILLISECOND);
     remove(&mut cluster, 3);
-    assert_eq!(refusals(&cluster).len(), 1, "4 and 5 have caught up");
+    assert_eq!(rejections(&cluster).len(), 1, "4 and 5 have caught up");
 }
 
 /// The leader has the slots in memory, and the node lacks a megabyte of them.

@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const TOKEN: Token = Token(7);
 
 /// Why the leader has rejected the token's request.
-fn refusals(cluster: &Cluster, leader: u16) -> Vec<Reason> {
+fn rejections(cluster: &Cluster, leader: u16) -> Vec<Reason> {
     let refused = cluster.events(leader).filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(TOKEN) => Some(reason.clone()),
         _ => None,
@@ -53,12 +53,12 @@ fn a_change_of_members_that_never_got_a_slot_is_rejected() {
         };
         ask(&mut cluster, leader, change, cancels);
         assert_eq!(
-            refusals(&cluster, leader),
+            rejections(&cluster, leader),
             [],
             "it waits for the slot before"
         );
         cluster.run(SECOND);
-        assert_eq!(refusals(&cluster, leader), expected);
+        assert_eq!(rejections(&cluster, leader), expected);
     }
 }
 
@@ -76,6 +76,6 @@ fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported() {
         ask(&mut cluster, leader, transfer, cancels);
         cluster.run(SECOND);
         assert_eq!(cluster.leaders(), [leader]);
-        assert_eq!(refusals(&cluster, leader), expected);
+        assert_eq!(rejections(&cluster, leader), expected);
     }
 }

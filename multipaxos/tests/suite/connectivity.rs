@@ -95,7 +95,7 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     );
 }
 
-/// The leader is lost, and the only node that still reaches a quorum lacks what was chosen.
+/// The leader is lost, and the only node that still reaches a quorum lacks the chosen entries.
 #[test]
 fn a_node_that_lags_behind_may_take_over() {
     let (mut cluster, leader) = settled(5);
@@ -172,7 +172,7 @@ fn a_leader_that_reaches_no_quorum_steps_down_and_says_so() {
 /// The leader cannot resend trimmed slots to an acceptor that missed them, but can send it later
 /// ones.
 #[test]
-fn an_acceptor_that_fell_behind_what_is_trimmed_takes_part_again() {
+fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
     let options = Options {
         inflight_accepts_max: 1,
         keep_bytes: 0,

@@ -4,7 +4,7 @@ use consensus_core::{Members, NodeId};
 use multipaxos::{Config, Options};
 
 #[test]
-fn a_leader_that_may_send_nothing_is_refused() {
+fn a_leader_that_may_send_nothing_is_rejected() {
     let nothing = [
         Options {
             inflight_accepts_max: 0,

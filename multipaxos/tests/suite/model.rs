@@ -35,7 +35,7 @@ fn told(state: &State<MultiPaxos>, command: &[u8]) -> bool {
     })
 }
 
-/// *Validity*: disks hold only what was proposed.
+/// *Validity*: disks hold only proposed values.
 fn only_proposals_are_accepted(state: &State<MultiPaxos>) -> bool {
     let mut records = state.nodes().flat_map(|(_, node)| node.records());
     records.all(|record| match record {
@@ -129,7 +129,7 @@ fn two_leaders_agree_through_a_crash() {
 }
 
 #[test]
-fn two_leaders_agree_although_a_log_is_written_anew_before_a_crash() {
+fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
     let bounds = Bounds {
         crashes: 1,
         reclaims: 1,
@@ -138,7 +138,7 @@ fn two_leaders_agree_although_a_log_is_written_anew_before_a_crash() {
     let requests = [vec![lead(1), propose(b"x")], vec![lead(2)]];
     let found = explore(&quiet(), bounds, &requests);
     found.assert_complete(
-        "two leaders, one crash, one log written anew",
+        "two leaders, one crash, one log rewritten",
         300_000,
         &["y is chosen"],
     );

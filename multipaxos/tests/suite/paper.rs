@@ -87,12 +87,12 @@ fn proposed(cluster: &Cluster, from: u16, to: u16, under: Ballot) -> Vec<(u64, E
     slots
 }
 
-fn answers(cluster: &Cluster, from: u16) -> Vec<&Message> {
+fn responses(cluster: &Cluster, from: u16) -> Vec<&Message> {
     let mine = cluster.sent.iter().filter(|(source, ..)| *source == from);
     mine.map(|(_, _, message)| message).collect()
 }
 
-/// Candidate 2 of three, whose ballot follows what it has promised to node 1.
+/// Candidate 2 of three, whose ballot is higher than the one it promised to node 1.
 fn candidate(cluster: &mut Cluster) -> Ballot {
     cluster.ask(2, lead(2));
     let promised = cluster.status(2).promised;
@@ -249,8 +249,8 @@ fn manifest(index: u64, ballot: Ballot) -> Manifest {
     }
 }
 
-/// MP-06: an acceptor that has trimmed what it is asked about says so and sends its snapshot; it never
-/// says that there is nothing.
+/// MP-06: an acceptor that has trimmed the requested slots says so and sends its snapshot; it never
+/// reports them as empty.
 #[test]
 fn a_trimmed_acceptor_sends_its_snapshot() {
     let mut cluster = Cluster::new(3, quiet());
@@ -264,7 +264,7 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
         ballot: mine,
         through: Index(2),
     };
-    assert!(answers(&cluster, 3).contains(&&trimmed));
+    assert!(responses(&cluster, 3).contains(&&trimmed));
     let sends = |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
     assert!(cluster.events(3).any(sends));
     assert_eq!(cluster.status(2).role, Role::Candidate);
@@ -308,7 +308,7 @@ fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
 
 /// MP-15: a replica that has missed accepts asks for exactly the gap.
 #[test]
-fn a_replica_fetches_exactly_what_it_lacks() {
+fn a_replica_fetches_exactly_its_missing_entries() {
     let mut cluster = Cluster::new(3, quiet());
     let leader = ballot(1, 1);
     cluster.stop(1);
@@ -321,9 +321,9 @@ fn a_replica_fetches_exactly_what_it_lacks() {
         through: Index(4),
     };
     assert!(
-        answers(&cluster, 2).contains(&&gap),
+        responses(&cluster, 2).contains(&&gap),
         "{:?}",
-        answers(&cluster, 2)
+        responses(&cluster, 2)
     );
     let runs = vec![run(2, leader, &["b", "c", "d"])];
     cluster.receive(
@@ -393,7 +393,7 @@ fn an_acceptor_never_accepts_below_its_promise() {
         ballot: low,
         promised: high,
     };
-    assert!(answers(&cluster, 2).contains(&&rejected));
+    assert!(responses(&cluster, 2).contains(&&rejected));
     assert!(cluster.told(2).is_empty());
     // Nor does it accept a proposal under a ballot that is not its sender's.
     cluster.receive(1, 2, accept(high, run(1, high, &["x"]), 1));

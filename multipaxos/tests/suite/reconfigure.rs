@@ -38,13 +38,13 @@ fn voters(cluster: &Cluster, node: u16) -> Vec<u16> {
     status.voters.iter().map(|voter| voter.0).collect()
 }
 
-fn refusals(cluster: &Cluster, node: u16) -> Vec<Reason> {
+fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
     let events = cluster.events(node);
-    let refused = events.filter_map(|event| match event {
+    let rejected = events.filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(Token(7)) => Some(reason.clone()),
         _ => None,
     });
-    refused.collect()
+    rejected.collect()
 }
 
 fn commands(cluster: &Cluster, node: u16) -> Vec<String> {
@@ -76,7 +76,7 @@ fn a_new_node_learns_then_votes() {
 
     cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
     cluster.run(SECOND / 5);
-    assert_eq!(refusals(&cluster, leader), []);
+    assert_eq!(rejections(&cluster, leader), []);
     for node in 1..=4 {
         assert_eq!(voters(&cluster, node), [1, 2, 3, 4], "at {node}");
     }
@@ -96,7 +96,7 @@ fn a_new_node_learns_then_votes() {
 }
 
 /// Responds for `node` to the leader's newest heartbeat, with the chosen index `chosen`.
-fn answer_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: Index) {
+fn respond_to_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: Index) {
     let asked = cluster.sent.iter().rev().find_map(|sent| match sent {
         (from, to, Message::Heartbeat { round }) if (*from, *to) == (leader, node) => Some(*round),
         _ => None,
@@ -122,23 +122,26 @@ fn a_learner_that_holds_nothing_may_not_vote() {
     let behind = Reason::TooFarBehind { node: NodeId(4) };
     cluster.ask(leader, promote());
     assert_eq!(
-        refusals(&cluster, leader),
+        rejections(&cluster, leader),
         std::slice::from_ref(&behind),
         "it never ran"
     );
-    answer_heartbeat(&mut cluster, 4, leader, Index::ZERO);
+    respond_to_heartbeat(&mut cluster, 4, leader, Index::ZERO);
     cluster.ask(leader, promote());
-    assert_eq!(refusals(&cluster, leader), [behind.clone(), behind.clone()]);
+    assert_eq!(
+        rejections(&cluster, leader),
+        [behind.clone(), behind.clone()]
+    );
     let chosen = cluster.status(leader).chosen;
-    answer_heartbeat(&mut cluster, 4, leader, chosen);
+    respond_to_heartbeat(&mut cluster, 4, leader, chosen);
     cluster.ask(leader, promote());
-    assert_eq!(refusals(&cluster, leader).len(), 2, "it has everything");
+    assert_eq!(rejections(&cluster, leader).len(), 2, "it has everything");
 }
 
 /// A learner may be too distant to respond in time. A late response may also come from its previous
 /// disk.
 #[test]
-fn a_late_answer_of_a_learner_counts_if_its_present_disk_gave_it() {
+fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
     let (mut cluster, leader) = settled(3, narrow());
     let before = cluster.status(leader).chosen;
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
@@ -161,13 +164,13 @@ fn a_late_answer_of_a_learner_counts_if_its_present_disk_gave_it() {
     let chosen = cluster.status(leader).chosen;
     cluster.receive(4, leader, late(ballot, chosen));
     cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
-    assert_eq!(refusals(&cluster, leader), []);
+    assert_eq!(rejections(&cluster, leader), []);
 }
 
-/// A member is lost and added again with a blank disk while another node is away, which then leads:
-/// that leader does not take the old disk's report for what the new one holds.
+/// A member is lost and added again with a blank disk while another node is down. That node then
+/// leads, and must not credit the new disk with the old disk's progress.
 #[test]
-fn what_a_lost_disk_knew_says_nothing_of_the_new_one() {
+fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     let (mut cluster, leader) = settled(5, narrow());
     (0..50).for_each(|_| cluster.propose(leader, "x"));
     cluster.run(SECOND / 2);
@@ -184,7 +187,7 @@ fn what_a_lost_disk_knew_says_nothing_of_the_new_one() {
         cluster.ask(leader, change(vec![what]));
         cluster.run(SECOND / 2);
     }
-    assert_eq!(refusals(&cluster, leader), []);
+    assert_eq!(rejections(&cluster, leader), []);
     cluster.heal();
     cluster.run(SECOND);
     let lead = Request::TransferLeadership {
@@ -195,15 +198,15 @@ fn what_a_lost_disk_knew_says_nothing_of_the_new_one() {
     cluster.run(SECOND / 10);
     assert_eq!(cluster.leaders(), [late]);
 
-    answer_heartbeat(&mut cluster, lost, late, Index::ZERO);
+    respond_to_heartbeat(&mut cluster, lost, late, Index::ZERO);
     cluster.ask(late, change(vec![MemberChange::Promote(NodeId(lost))]));
     let behind = Reason::TooFarBehind { node: NodeId(lost) };
-    assert_eq!(refusals(&cluster, late), [behind]);
+    assert_eq!(rejections(&cluster, late), [behind]);
 }
 
 /// The slots go on where they were, and so do the members' contexts.
 #[test]
-fn the_log_goes_on_and_members_carry_their_context() {
+fn the_log_continues_and_members_carry_their_context() {
     let (mut cluster, leader) = settled(3, narrow());
     cluster.propose(leader, "before");
     cluster.run(SECOND / 50);
@@ -313,7 +316,7 @@ fn a_whole_group_may_be_replaced_in_one_step() {
     let go = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
     cluster.ask(leader, change(come.chain(go).collect()));
     cluster.run(SECOND / 2);
-    assert_eq!(refusals(&cluster, leader), []);
+    assert_eq!(rejections(&cluster, leader), []);
     for node in 1..=3 {
         cluster.stop(node);
     }
@@ -332,19 +335,19 @@ fn a_whole_group_may_be_replaced_in_one_step() {
 
 /// M2, and invalid changes.
 #[test]
-fn a_change_is_refused_while_another_is_under_way_or_makes_no_sense() {
+fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
     let (mut cluster, leader) = settled(3, narrow());
     let other = another(3, leader);
     cluster.ask(other, change(vec![MemberChange::Remove(NodeId(leader))]));
     let hint = Some(NodeId(leader));
-    assert_eq!(refusals(&cluster, other), [Reason::NotLeader { hint }]);
+    assert_eq!(rejections(&cluster, other), [Reason::NotLeader { hint }]);
 
     let missing = MemberChange::AddLearner(member(9));
     cluster.ask(leader, change(vec![missing]));
     cluster.ask(leader, change(vec![MemberChange::Remove(NodeId(9))]));
     let index = cluster.status(leader).last;
     assert_eq!(
-        refusals(&cluster, leader),
+        rejections(&cluster, leader),
         [Reason::ChangePending { index }]
     );
     cluster.run(SECOND / 5);
@@ -353,13 +356,13 @@ fn a_change_is_refused_while_another_is_under_way_or_makes_no_sense() {
     cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(9))]));
     let node = NodeId(9);
     let wanted = [Reason::Impossible, Reason::TooFarBehind { node }];
-    assert_eq!(refusals(&cluster, leader)[1..], wanted);
+    assert_eq!(rejections(&cluster, leader)[1..], wanted);
 }
 
 /// A leader has fewer than α slots in flight. Pending proposals get slots in order as the window
 /// opens, and a larger batch takes several steps.
 #[test]
-fn less_than_alpha_slots_are_under_way() {
+fn fewer_than_alpha_slots_are_in_flight() {
     let options = Options {
         alpha: 4,
         ..Options::default()
@@ -389,7 +392,7 @@ fn less_than_alpha_slots_are_under_way() {
 /// M5: a node restored from a snapshot knows the current voters and the chosen memberships that are
 /// not in effect yet, even after a restart.
 #[test]
-fn a_snapshot_carries_who_decides_and_what_is_coming() {
+fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     let (mut cluster, leader) = settled(3, narrow());
     let behind = another(3, leader);
     let third = 6 - leader - behind;
@@ -456,7 +459,7 @@ fn the_next_leader_finishes_a_change() {
 /// The leader and the removed node have decided the last slots, which the third node lacks. The
 /// leader's disk may be lost right after the operator learns that the removal is complete.
 #[test]
-fn a_removal_is_done_once_the_others_have_what_was_decided_before() {
+fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
     let (mut cluster, leader) = settled(3, narrow());
     let late = another(3, leader);
     let leaving = 6 - leader - late;
@@ -476,7 +479,7 @@ fn a_removal_is_done_once_the_others_have_what_was_decided_before() {
     };
     let mut rounds = 0;
     while !is_done(&cluster) {
-        assert!(rounds < 5_000, "{:?}", refusals(&cluster, leader));
+        assert!(rounds < 5_000, "{:?}", rejections(&cluster, leader));
         rounds += 1;
         cluster.run(SECOND / 1_000);
     }
@@ -494,10 +497,10 @@ fn no_change_begins_during_a_leadership_transfer() {
     let (token, to) = (Token(8), Some(NodeId(target)));
     cluster.ask(leader, Request::TransferLeadership { token, to });
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
-    let refused = refusals(&cluster, leader);
+    let rejected = rejections(&cluster, leader);
     assert!(
-        matches!(refused[..], [Reason::ChangePending { .. }]),
-        "{refused:?}"
+        matches!(rejected[..], [Reason::ChangePending { .. }]),
+        "{rejected:?}"
     );
 }
 
@@ -511,10 +514,10 @@ fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
     }
     let oldest = cluster.status(leader).chosen.0 - narrow().alpha;
     for known in [oldest - 1, oldest] {
-        answer_heartbeat(&mut cluster, 4, leader, Index(known));
+        respond_to_heartbeat(&mut cluster, 4, leader, Index(known));
         cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
         let behind = Reason::TooFarBehind { node: NodeId(4) };
-        assert_eq!(refusals(&cluster, leader), [behind]);
+        assert_eq!(rejections(&cluster, leader), [behind]);
     }
 }
 
@@ -527,7 +530,7 @@ fn a_follower_under_a_lease_redirects_a_request_for_its_own_leadership() {
     let (token, to) = (Token(7), Some(NodeId(follower)));
     cluster.ask(follower, Request::TransferLeadership { token, to });
     let hint = Some(NodeId(leader));
-    assert_eq!(refusals(&cluster, follower), [Reason::NotLeader { hint }]);
+    assert_eq!(rejections(&cluster, follower), [Reason::NotLeader { hint }]);
     cluster.ask(leader, Request::TransferLeadership { token, to });
     cluster.run(SECOND);
     assert_eq!(cluster.leaders(), [follower]);

@@ -78,12 +78,12 @@ fn a_new_disk_is_asked_for_its_own_promise() {
 }
 
 /// The membership changes that the leader at `node` rejected.
-fn refusals(cluster: &Cluster, node: u16) -> Vec<Reason> {
-    let refused = cluster.events(node).filter_map(|event| match event {
+fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
+    let rejected = cluster.events(node).filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(Token(7)) => Some(reason.clone()),
         _ => None,
     });
-    refused.collect()
+    rejected.collect()
 }
 
 /// Node 1 leads and has everything; node 2 lacks most of it; node 3 had everything, and its disk is lost.
@@ -92,7 +92,7 @@ fn refusals(cluster: &Cluster, node: u16) -> Vec<Reason> {
 /// back by then, the two would be a quorum of the group that node 2 knows. If node 1 were then
 /// lost, they would fill those slots with no-ops.
 #[test]
-fn a_blank_disk_returns_once_the_others_have_what_the_lost_one_held() {
+fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     let mut cluster = Cluster::new(3, narrow());
     cluster.run(500 * MILLISECOND);
     let (token, to) = (Token(8), Some(NodeId(1)));
@@ -124,7 +124,7 @@ fn a_blank_disk_returns_once_the_others_have_what_the_lost_one_held() {
     change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(3))]);
     let mut rounds = 0;
     while !admits(&cluster) {
-        assert!(rounds < 1_000, "{:?}", refusals(&cluster, 1).last());
+        assert!(rounds < 1_000, "{:?}", rejections(&cluster, 1).last());
         rounds += 1;
         cluster.run(20 * MILLISECOND);
         change(&mut cluster, 1, vec![MemberChange::AddLearner(member(3))]);
@@ -140,15 +140,15 @@ fn a_blank_disk_returns_once_the_others_have_what_the_lost_one_held() {
             "another command in slot {slot}"
         );
     }
-    let refused = refusals(&cluster, 1);
+    let rejected = rejections(&cluster, 1);
     let lacks = Reason::TooFarBehind { node: NodeId(2) };
-    assert!(refused.contains(&lacks), "{refused:?}");
+    assert!(rejected.contains(&lacks), "{rejected:?}");
 }
 
 /// A candidate was away while node 3 was removed, added with another disk, and promoted. It has the
 /// lost disk's promise, and learns of all three changes together.
 #[test]
-fn a_candidate_that_learns_of_other_members_asks_them_anew() {
+fn a_candidate_that_learns_of_other_members_asks_them_again() {
     let options = Options {
         alpha: 2,
         ..Options::default()
@@ -251,7 +251,7 @@ fn take_snapshot(cluster: &mut Cluster, node: u16) {
 /// Node 1 cannot know of the removal or of the leader. But it forms a quorum with node 3 only among
 /// the initial members, and it knows all slots that they decided.
 #[test]
-fn a_lost_disk_is_replaced_while_another_founder_is_down() {
+fn a_lost_disk_is_replaced_while_another_initial_member_is_down() {
     for has_snapshot in [false, true] {
         let mut cluster = grown();
         cluster.stop(1);
@@ -265,7 +265,7 @@ fn a_lost_disk_is_replaced_while_another_founder_is_down() {
         let before = cluster.status(4).chosen;
         add(&mut cluster, 4, 3);
         cluster.run(500 * MILLISECOND);
-        assert_eq!(refusals(&cluster, 4), [], "snapshot: {has_snapshot}");
+        assert_eq!(rejections(&cluster, 4), [], "snapshot: {has_snapshot}");
         assert!(cluster.status(4).chosen > before, "3 is a learner");
     }
 }
@@ -293,7 +293,7 @@ fn with_two_disks_lost() -> Cluster {
     }
     add(&mut cluster, 1, 4);
     cluster.run(500 * MILLISECOND);
-    assert_eq!(refusals(&cluster, 1), []);
+    assert_eq!(rejections(&cluster, 1), []);
     let (known, chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
     assert!(known.0 + 50 < chosen.0, "3 has caught up: {known}");
     cluster
@@ -304,10 +304,10 @@ fn a_snapshot_makes_no_blank_disk_welcome() {
     let mut cluster = with_two_disks_lost();
     let lacks = Reason::TooFarBehind { node: NodeId(3) };
     add(&mut cluster, 1, 5);
-    assert_eq!(refusals(&cluster, 1), std::slice::from_ref(&lacks));
+    assert_eq!(rejections(&cluster, 1), std::slice::from_ref(&lacks));
     take_snapshot(&mut cluster, 1);
     add(&mut cluster, 1, 5);
-    assert_eq!(refusals(&cluster, 1), [lacks.clone(), lacks]);
+    assert_eq!(rejections(&cluster, 1), [lacks.clone(), lacks]);
 }
 
 /// Its snapshot does not say that there were five voters.
@@ -322,7 +322,7 @@ fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     lead(&mut cluster, 1);
     add(&mut cluster, 1, 5);
     let lacks = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(refusals(&cluster, 1), [lacks]);
+    assert_eq!(rejections(&cluster, 1), [lacks]);
 }
 
 /// Node 4 is partitioned while node 3 returns with a blank disk, and then learns of all changes
@@ -342,7 +342,7 @@ fn a_leader_trusts_no_report_of_a_lost_disk() {
     remove(&mut cluster, 4, 2);
     add(&mut cluster, 4, 2);
     let lacks = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(refusals(&cluster, 4), [lacks]);
+    assert_eq!(rejections(&cluster, 4), [lacks]);
 }
 
 /// Nodes 1, 3 and 4 are the voters, and node 4 goes down. Node 6 then replaces node 3, whose disk
@@ -374,15 +374,15 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     cluster.start(1, disk);
     cluster.run(2_000 * MILLISECOND);
     lead(&mut cluster, 1);
-    assert_eq!(refusals(&cluster, 1), []);
+    assert_eq!(rejections(&cluster, 1), []);
 
     add(&mut cluster, 1, 3);
     cluster.run(500 * MILLISECOND);
-    let refused = refusals(&cluster, 1);
+    let rejected = rejections(&cluster, 1);
     for node in [1, 6] {
         cluster.stop(node);
     }
-    if refused.is_empty() {
+    if rejected.is_empty() {
         cluster.start(3, Vec::new());
     }
     cluster.start(4, behind);
@@ -399,7 +399,7 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
             "another command in slot {slot}"
         );
     }
-    assert_eq!(refused, [Reason::TooFarBehind { node: NodeId(4) }]);
+    assert_eq!(rejected, [Reason::TooFarBehind { node: NodeId(4) }]);
 }
 
 struct Nowhere;
@@ -457,11 +457,11 @@ fn a_leader_without_the_history_of_members_assumes_a_group_of_all_that_could_mis
     lead_without_history(&mut cluster);
     add(&mut cluster, 1, 5);
     let lacks = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(refusals(&cluster, 1), std::slice::from_ref(&lacks));
+    assert_eq!(rejections(&cluster, 1), std::slice::from_ref(&lacks));
     // A change that adds no node is not affected.
     let address = MemberChange::SetContext(NodeId(2), "elsewhere".into());
     change(&mut cluster, 1, vec![address]);
-    assert_eq!(refusals(&cluster, 1), [lacks]);
+    assert_eq!(rejections(&cluster, 1), [lacks]);
 }
 
 /// The stopped voter and the new node are two of four, and both phases need three.
@@ -473,7 +473,7 @@ fn a_leader_without_the_history_of_members_adds_a_node_while_one_voter_is_down()
     cluster.stop(3);
     lead_without_history(&mut cluster);
     add(&mut cluster, 1, 6);
-    assert_eq!(refusals(&cluster, 1), []);
+    assert_eq!(rejections(&cluster, 1), []);
 }
 
 #[test]
@@ -489,7 +489,7 @@ fn a_node_that_never_voted_is_added_although_earlier_voters_could_mislead() {
     cluster.run(2_000 * MILLISECOND);
     lead(&mut cluster, 1);
     add(&mut cluster, 1, 6);
-    assert_eq!(refusals(&cluster, 1), []);
+    assert_eq!(rejections(&cluster, 1), []);
 }
 
 /// The three stopped nodes would be a quorum of the group that the leader assumes.
@@ -505,7 +505,7 @@ fn a_leader_without_the_history_of_members_accepts_any_change_that_adds_no_node(
     lead_without_history(&mut cluster);
     let address = MemberChange::SetContext(NodeId(2), "elsewhere".into());
     change(&mut cluster, 1, vec![address]);
-    assert_eq!(refusals(&cluster, 1), []);
+    assert_eq!(rejections(&cluster, 1), []);
 }
 
 /// The operator destroys the disk of node 1 on this response, and no other node has reported that

@@ -50,7 +50,7 @@ fn applied(records: Vec<Record>) -> Vec<String> {
 
 /// To shorten the log, the snapshot's record was rewritten after the entries that follow it.
 #[test]
-fn what_follows_a_snapshot_is_known_wherever_its_record_stands() {
+fn the_entries_after_a_snapshot_are_recovered_wherever_its_record_is() {
     let learned = Record::Learned {
         run: entry("chosen", ballot(2)),
     };
@@ -71,7 +71,7 @@ fn what_follows_a_snapshot_is_known_wherever_its_record_stands() {
 /// Earlier releases forgot such entries. If all nodes did, the group chose other values in their
 /// slots.
 #[test]
-fn what_was_chosen_after_an_old_release_forgot_an_entry_counts() {
+fn a_value_chosen_after_an_old_release_forgot_an_entry_counts() {
     let learned = Record::Learned {
         run: entry("forgotten", ballot(1)),
     };

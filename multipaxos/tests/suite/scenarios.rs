@@ -8,7 +8,7 @@ fn corpus() -> Corpus<MultiPaxos, LogWords> {
     Corpus::new(env!("CARGO_MANIFEST_DIR"), Options::set)
 }
 
-/// What holds for every replicated log.
+/// The scenarios that apply to every replicated log.
 #[test]
 fn the_scenarios_of_the_contract_hold() {
     play_shared::<MultiPaxos, LogWords>(REPLICATED_LOG, &Options::set)

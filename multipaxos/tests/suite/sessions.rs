@@ -22,7 +22,7 @@ use std::{collections::BTreeMap, time::Duration};
 const MILLISECOND: Duration = Duration::from_millis(1);
 const CLIENT: ClientId = ClientId(7);
 
-/// One node's application: how many events it has received, and the answers to its clients.
+/// One node's application: how many events it has received, and the responses to its clients.
 struct Application {
     service: LogService<KeyValue>,
     heard: usize,
@@ -183,7 +183,7 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
 /// MP-17: a snapshot holds exactly the state at its index, including sessions, although its bytes
 /// are read after more has been applied. Later commands have the same results after a restore.
 #[test]
-fn a_snapshot_is_of_what_its_label_says_and_knows_the_sessions() {
+fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
     let limits = Limits {
         snapshot_bytes: 60,
         ..Limits::default()
@@ -238,7 +238,7 @@ fn a_snapshot_is_of_what_its_label_says_and_knows_the_sessions() {
 
 /// The leader applies `change` to itself, and responds to its operator. It has stepped down by the
 /// time the others have all entries that its own disk helped to decide.
-fn a_leader_answers_after(change: impl FnOnce(NodeId) -> MemberChange) {
+fn a_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
     let options = Options {
         alpha: 8,
         ..Options::default()
@@ -259,10 +259,10 @@ fn a_leader_answers_after(change: impl FnOnce(NodeId) -> MemberChange) {
 
 #[test]
 fn a_leader_that_removes_itself_says_when_that_is_done() {
-    a_leader_answers_after(MemberChange::Remove);
+    a_leader_responds_after(MemberChange::Remove);
 }
 
 #[test]
 fn a_leader_that_demotes_itself_says_when_that_is_done() {
-    a_leader_answers_after(MemberChange::Demote);
+    a_leader_responds_after(MemberChange::Demote);
 }

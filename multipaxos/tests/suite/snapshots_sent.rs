@@ -132,7 +132,7 @@ fn a_snapshot_that_fails_twice_at_the_same_byte_gives_way_to_the_next() {
 
 /// The replica's disk hangs, but it still responds to heartbeats.
 #[test]
-fn a_transfer_that_stalls_and_fails_once_goes_on() {
+fn a_transfer_that_stalls_and_fails_once_resumes() {
     let mut sending = Sending::start(keeps_nothing());
     sending.moved(100);
     sending.commit(1, "b");
@@ -147,7 +147,7 @@ fn a_transfer_that_stalls_and_fails_once_goes_on() {
 
 /// Its link or its machine is down, and the leader has taken the next snapshot.
 #[test]
-fn a_transfer_goes_on_after_an_outage_of_minutes() {
+fn a_transfer_resumes_after_an_outage_of_minutes() {
     let mut sending = Sending::start(keeps_nothing());
     sending.moved(100);
     sending.commit(1, "b");

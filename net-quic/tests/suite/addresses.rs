@@ -68,7 +68,7 @@ async fn a_handshake_that_the_other_side_gives_up_has_not_failed() {
         }
     };
     tokio::select! {
-        _ = dialling => panic!("no answer was passed on"),
+        _ = dialling => panic!("no response was passed on"),
         () = answered => {}
     }
     let given_up = async {

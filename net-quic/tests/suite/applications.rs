@@ -86,7 +86,7 @@ fn often() -> Limits {
 
 /// The snapshot is due at the same entry on every node and at every start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_snapshots_panic_goes_on_without_them() {
+async fn a_node_whose_snapshots_panic_continues_without_them() {
     for placement in [Placement::Apart, Placement::Together] {
         let cluster = TestDir::new(1);
         let freeze = |_| -> Frozen { panic!("as the test wants it") };
@@ -167,7 +167,7 @@ async fn an_application_that_holds_up_a_thread_of_tokio_is_told_the_way_out() {
 
 #[tokio::test]
 #[should_panic(expected = "node 3: the application panicked")]
-async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_go_on() {
+async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_continue() {
     let machine = |_: &ClusterDir, node: NodeId| Waits {
         in_place: node != NodeId(3),
     };
@@ -179,9 +179,9 @@ async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_go
 
 #[tokio::test]
 async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
-    let is_mended = AtomicBool::new(false);
+    let is_fixed = AtomicBool::new(false);
     let machine = move |_: &ClusterDir, _: NodeId| Waits {
-        in_place: is_mended.swap(true, Relaxed),
+        in_place: is_fixed.swap(true, Relaxed),
     };
     let mut cluster = TestCluster::<Raft, _>::start(1, machine).await;
     let client = cluster.dir().client().unwrap();
@@ -276,12 +276,12 @@ async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_never_ticks_is_refused() {
+async fn a_clock_that_never_ticks_is_rejected() {
     let cluster = TestDir::new(1);
     let freeze = |_| -> Frozen { Box::new(iter::empty()) };
     let node = start(&cluster, Placement::Apart, Limits::default(), freeze).await;
-    let refused = node.keep_time(Duration::ZERO, |_| Bytes::new());
-    let why = refused.unwrap_err().to_string();
+    let rejected = node.keep_time(Duration::ZERO, |_| Bytes::new());
+    let why = rejected.unwrap_err().to_string();
     assert!(why.contains("keep_time"), "{why}");
     node.shutdown().await.unwrap();
 }

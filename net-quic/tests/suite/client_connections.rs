@@ -8,7 +8,7 @@ use consensus_core::{
     service::{Answer, Refusal},
 };
 use net_quic::{CallError, Client, Counter, Gateway, Limits, Role};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The client must get the node's reason, not just "closed". With several threads, the node's hello
 /// must not be sent before the decision, or the request would be lost with the connection.
@@ -22,13 +22,16 @@ async fn a_client_that_is_turned_away_learns_why() {
     let addresses = [(NodeId(1), one.address)];
     let connect = || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
     let (first, second) = (connect(), connect());
-    let refused = first.inspect(NodeId(1), PATIENCE).await.unwrap_err();
-    assert!(refused.to_string().contains("not serving yet"), "{refused}");
+    let rejected = first.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    assert!(
+        rejected.to_string().contains("not serving yet"),
+        "{rejected}"
+    );
     one.endpoint.serve(Echo, String::new);
     first.inspect(NodeId(1), PATIENCE).await.unwrap();
-    let refused = second.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    let rejected = second.inspect(NodeId(1), PATIENCE).await.unwrap_err();
     let why = "too many clients with this certificate";
-    assert!(refused.to_string().contains(why), "{refused}");
+    assert!(rejected.to_string().contains(why), "{rejected}");
 }
 
 /// Another node keeps redirecting it to the leader. It must back off and report the rejection,
@@ -56,7 +59,7 @@ fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press_it() 
         let (first, second) = (connect(), connect());
         first.inspect(NodeId(3), PATIENCE).await.unwrap();
         let time = Duration::from_secs(2);
-        let refused = loop {
+        let rejected = loop {
             let call = second.call(ClientId(1), Sequence(1), Bytes::new(), time);
             match call.await {
                 // The timeout expired while node 1 had the request.
@@ -64,9 +67,12 @@ fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press_it() 
                 ended => break ended.unwrap_err().to_string(),
             }
         };
-        assert!(refused.starts_with("node 3 cannot be reached"), "{refused}");
+        assert!(
+            rejected.starts_with("node 3 cannot be reached"),
+            "{rejected}"
+        );
         let why = "too many clients with this certificate";
-        assert!(refused.contains(why), "{refused}");
+        assert!(rejected.contains(why), "{rejected}");
         let handshakes = three.count(Counter::ClientsRefused);
         assert!((1..40).contains(&handshakes), "{handshakes}");
     });
@@ -85,8 +91,7 @@ fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
         }
         let ca = authority();
         let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
-        // The node closes a connection at twice this age even with requests in flight, so allow for a
-        // busy machine.
+        // The node closes a connection at twice this age even with requests in flight.
         settings.limits.connection_age = Duration::from_secs(2);
         let one = start(settings);
         one.endpoint.serve(Slow, String::new);

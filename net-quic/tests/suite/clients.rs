@@ -55,7 +55,7 @@ fn a_client_outlives_runtimes_that_only_use_it_and_names_the_end_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_answer() {
+async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_response() {
     let ca = authority();
     let one = serving(&ca, 1);
     let client = client(&ca, Role::Client, &[&one]);
@@ -131,7 +131,7 @@ async fn callers_that_are_woken_together_share_their_packets() {
 }
 
 #[tokio::test]
-async fn a_call_without_an_answer_is_unknown_and_disturbs_no_other() {
+async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
     let ca = authority();
     let one = serving(&ca, 1);
     let client = client(&ca, Role::Client, &[&one]);
@@ -187,7 +187,7 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
 
 /// As after a restart of the node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_come_all_at_once_are_all_served_though_few_may_connect_at_a_time() {
+async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
     let ca = authority();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let mut settings = config(identity, 1, 1);
@@ -240,7 +240,7 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
 
 /// The other nodes would only redirect the client, and all its other callers, back to this one.
 #[test]
-fn a_node_that_answers_others_is_not_left_because_one_call_takes_long() {
+fn a_node_that_responds_to_others_is_not_left_because_one_call_is_slow() {
     in_virtual_time(async {
         let ca = authority();
         let (one, two) = (serving(&ca, 1), serving(&ca, 2));
@@ -289,8 +289,8 @@ fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
         let client = client(&ca, Role::Client, &[&one]);
         let sessions = client.session_pool(Duration::from_secs(2));
         let called = sessions.session().await.unwrap().call("a command").await;
-        let refused = SessionError::Refused(Refusal::NotLeader(None)).to_string();
-        assert_eq!(called.unwrap_err().to_string(), refused);
+        let rejected = SessionError::Refused(Refusal::NotLeader(None)).to_string();
+        assert_eq!(called.unwrap_err().to_string(), rejected);
     });
 }
 
@@ -321,7 +321,7 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
 }
 
 #[tokio::test]
-async fn a_node_that_goes_down_answers_what_it_has_taken() {
+async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
     struct Slow(Arc<Semaphore>);
     impl Gateway for Slow {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
@@ -452,7 +452,7 @@ impl Gateway for Bulky {
 /// A response above the frame limit arrives in parts on the same connection, interleaved with
 /// others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_of_any_length_arrives_and_hurts_no_other_caller() {
+async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     one.endpoint.serve(Bulky, String::new);
@@ -462,7 +462,7 @@ async fn an_answer_of_any_length_arrives_and_hurts_no_other_caller() {
         let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), body, PATIENCE);
         async move {
             let Ok(Answer::Done(result)) = call.await else {
-                panic!("no answer of {size} bytes")
+                panic!("no response of {size} bytes")
             };
             assert!(result.len() == size && result.iter().all(|byte| *byte == 7));
         }
@@ -480,7 +480,7 @@ async fn an_answer_of_any_length_arrives_and_hurts_no_other_caller() {
 /// A client of wire version 1 gets *unknown* for an oversized response, and its connection stays
 /// open.
 #[tokio::test]
-async fn an_old_client_is_told_unknown_where_an_answer_is_too_long_for_it() {
+async fn an_old_client_is_told_unknown_where_a_response_is_too_long_for_it() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     one.endpoint.serve(Bulky, String::new);

@@ -227,7 +227,10 @@ fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
         let _two = cluster.start_host(settings).await.unwrap();
         let operator = cluster.operator().unwrap();
         fs::rename(&away, &key).unwrap();
-        until("the first certificates have ended", || wall_clock() > ended).await;
+        until("the first certificates have expired", || {
+            wall_clock() > ended
+        })
+        .await;
         for node in [1, 2] {
             operator.inspect(NodeId(node), PATIENCE).await.unwrap();
         }
@@ -278,7 +281,7 @@ fn settings_at<A: Runnable>(cluster: &ClusterDir, node: NodeId, at: SocketAddr) 
 
 /// For clusters of which only the host names are known when the directory is created.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_told_each_others_hosts_after_the_start_and_any_of_them_answers_reads() {
+async fn nodes_are_told_each_others_hosts_after_the_start_and_any_of_them_serves_reads() {
     let directory = TempDir::new().unwrap();
     let unknown = ["0.0.0.0:0".parse().unwrap(); 2];
     let cluster = ClusterDir::open_or_create(&directory.path().join("cluster"), &unknown).unwrap();

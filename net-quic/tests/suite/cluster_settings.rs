@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::{PATIENCE, in_virtual_time, until},
-    groups::hosts::{FOUNDERS, Hosts, Sum, add, session},
+    groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session},
 };
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use multipaxos::MultiPaxos;
@@ -147,7 +147,7 @@ async fn other_quorum_sizes_are_named_on_both_sides() {
 async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
-    let settings = || ReplicaSettings::new(GroupId(2), FOUNDERS);
+    let settings = || ReplicaSettings::new(GroupId(2), INITIAL_MEMBERS);
     for id in [1, 2] {
         hosts.try_start(id, settings()).await.unwrap();
     }
@@ -177,7 +177,9 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks() {
     let mut nodes = Nodes::<Raft>::new();
-    let disks = FOUNDERS.map(|id| (id, nodes.cluster.format(id))).into();
+    let disks = INITIAL_MEMBERS
+        .map(|id| (id, nodes.cluster.format(id)))
+        .into();
     for id in [1, 2] {
         nodes.restart(id, &Default::default()).await;
     }

@@ -56,7 +56,7 @@ async fn messages_of_one_class_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_client_is_answered() {
+async fn a_client_gets_a_response() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     one.endpoint.serve(Echo, || "{\"role\":\"leader\"}".into());

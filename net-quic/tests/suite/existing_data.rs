@@ -166,13 +166,13 @@ async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
 
 /// The new group would skip its first commands.
 #[test]
-fn a_state_that_has_applied_another_log_founds_no_cluster() {
+fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
     let used = OnDisk::default();
     used.applied.store(7, SeqCst);
-    let refused = recovery::found_with::<Raft, _>(used, &dir, &free_addresses(1));
-    let why = refused.unwrap_err().to_string();
+    let rejected = recovery::found_with::<Raft, _>(used, &dir, &free_addresses(1));
+    let why = rejected.unwrap_err().to_string();
     assert!(
         why.contains("entry 7") && why.contains("`restore`"),
         "{why}"
@@ -183,7 +183,7 @@ fn a_state_that_has_applied_another_log_founds_no_cluster() {
 /// Otherwise the nodes would acknowledge commands up to the old state's index without applying
 /// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_used_state_is_refused_beside_a_blank_or_a_restored_log() {
+async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
     let directory = TempDir::new().unwrap();
     let (blank, restored) = (
         directory.path().join("blank"),
@@ -198,8 +198,8 @@ async fn a_used_state_is_refused_beside_a_blank_or_a_restored_log() {
         used.applied.store(7, SeqCst);
         // A rejected start must not make the next one succeed.
         for _ in 0..2 {
-            let refused = cluster.start::<Raft, _>(NodeId(1), used.clone()).await;
-            let why = net_quic::explain(&refused.unwrap_err());
+            let rejected = cluster.start::<Raft, _>(NodeId(1), used.clone()).await;
+            let why = net_quic::explain(&rejected.unwrap_err());
             assert!(
                 why.contains("entries up to 7, but no node has run"),
                 "{why}"

@@ -12,17 +12,17 @@ use net_quic::{Client, ClusterCa, Gateway, Limits, Role};
 use tokio::net::UdpSocket;
 
 /// Rejects every request.
-struct Refuses(Refusal);
+struct Rejects(Refusal);
 
-impl Gateway for Refuses {
+impl Gateway for Rejects {
     async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
         Answer::Refused(self.0)
     }
 }
 
-fn refusing(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
+fn rejecting(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
     let node = node(ca, id, 1);
-    node.endpoint.serve(Refuses(refusal), String::new);
+    node.endpoint.serve(Rejects(refusal), String::new);
     node
 }
 
@@ -30,7 +30,7 @@ fn refusing(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
 #[tokio::test]
 async fn a_node_that_is_down_hides_none_of_those_behind_it() {
     let ca = authority();
-    let [one, three] = [1, 3].map(|id| refusing(&ca, id, Refusal::NotLeader(None)));
+    let [one, three] = [1, 3].map(|id| rejecting(&ca, id, Refusal::NotLeader(None)));
     let two = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let four = node(&ca, 4, 1);
     four.endpoint.serve(Echo, String::new);
@@ -47,7 +47,7 @@ async fn a_node_that_is_down_hides_none_of_those_behind_it() {
 #[tokio::test]
 async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     let ca = authority();
-    let (one, two) = (refusing(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
+    let (one, two) = (rejecting(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
     two.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&one, &two]);
     client.session(PATIENCE).await.unwrap();

@@ -1,5 +1,5 @@
-//! Floods of malicious connections, revoked certificates, and what is logged about them
-//! (RELIABILITY X, SCENARIOS NW).
+//! Floods of malicious connections, revoked certificates, and their log messages (RELIABILITY X,
+//! SCENARIOS NW).
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
@@ -30,7 +30,7 @@ fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
 async fn call(client: &Client, number: u64) -> Answer {
     let body = b"hello".to_vec().into();
     let called = client.call(ClientId(7), Sequence(number), body, PATIENCE);
-    called.await.expect("an answer")
+    called.await.expect("a response")
 }
 
 /// Checks that the node still works: an honest peer connects, and its messages arrive.
@@ -91,7 +91,7 @@ const BOTH: [ExtendedKeyUsagePurpose; 2] = [
 
 /// X1: a self-signed certificate, a server-only certificate, and no certificate.
 #[tokio::test]
-async fn a_certificate_that_proves_nothing_is_refused() {
+async fn a_certificate_that_proves_nothing_is_rejected() {
     let forger = Forger::new();
     let one = start(config(forger.issue(1, &BOTH, true), 1, 1));
     let good = forger.issue(2, &BOTH, true);
@@ -151,7 +151,7 @@ async fn a_revoked_certificate_is_turned_out_and_not_let_in_again() {
     if let Ok(knocked) = knocked {
         knocked.connection.closed().await;
     }
-    until("a handshake with it is refused by name", || {
+    until("a handshake with it is rejected by name", || {
         one.count(Counter::CertificateRevoked) > before
     })
     .await;
@@ -170,7 +170,7 @@ async fn a_revoked_certificate_is_turned_out_and_not_let_in_again() {
 /// X9: a revocation list applies only to certificates of the CA that signed it. Both CAs may be
 /// trusted during a rotation.
 #[tokio::test]
-async fn a_list_of_the_old_authority_refuses_nobody_of_the_new() {
+async fn a_list_of_the_old_authority_revokes_no_certificate_of_the_new() {
     let (old, new) = (authority(), authority());
     let both = vec![old.certificate().clone(), new.certificate().clone()];
     let list = old.revoke(&[&node_identity(&old, 3).chain()[0]]).unwrap();
@@ -222,7 +222,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
     let refused = one.count(Counter::HandshakeFailed);
     let late = old.issue(Role::Client).unwrap().trusting(both);
     let _ = raw::dial(one.address, 1, raw::config(&late, CLIENT, None)).await;
-    until("the old certificate is refused", || {
+    until("the old certificate is rejected", || {
         one.count(Counter::HandshakeFailed) > refused
     })
     .await;

@@ -22,7 +22,7 @@ pub(crate) fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
     ca.issue(Role::Node(NodeId(id))).unwrap()
 }
 
-/// Dials node 1 with a certificate, and sends `first`. The node decides what follows.
+/// Dials node 1 with a certificate, and sends `first`. The node may accept or reject it.
 pub(crate) async fn knock(
     node: &Node,
     identity: &Identity,
@@ -41,7 +41,7 @@ pub(crate) async fn knock(
 
 /// Checks that the attempt incremented `counter` and was closed, and that an honest node can still
 /// connect.
-async fn refused(ca: &ClusterCa, one: &mut Node, knocked: Option<Raw>, counter: Counter) {
+async fn rejected(ca: &ClusterCa, one: &mut Node, knocked: Option<Raw>, counter: Counter) {
     until(&format!("{} is counted", counter.name()), || {
         one.count(counter) == 1
     })
@@ -67,12 +67,12 @@ async fn check(
     let mut one = node(&ca, 1, 1);
     let identity = identity(&ca);
     let knocked = knock(&one, &identity, alpn, first).await;
-    refused(&ca, &mut one, knocked, counter).await;
+    rejected(&ca, &mut one, knocked, counter).await;
 }
 
 /// X1.
 #[tokio::test]
-async fn a_certificate_of_another_authority_is_refused() {
+async fn a_certificate_of_another_authority_is_rejected() {
     // The cluster ID matches and node 1 is trusted. Only the dialer's own certificate is from
     // another CA.
     let identity =
@@ -88,7 +88,7 @@ async fn a_certificate_of_another_authority_is_refused() {
 
 /// X1.
 #[tokio::test]
-async fn an_expired_certificate_is_refused() {
+async fn an_expired_certificate_is_rejected() {
     let now = SystemTime::now();
     let identity = move |ca: &ClusterCa| {
         ca.issue_between(Role::Node(NodeId(2)), now - 2 * HOUR, now - HOUR)
@@ -105,7 +105,7 @@ async fn an_expired_certificate_is_refused() {
 
 /// X1.
 #[tokio::test]
-async fn a_certificate_that_is_not_yet_valid_is_refused() {
+async fn a_certificate_that_is_not_yet_valid_is_rejected() {
     let now = SystemTime::now();
     let identity = move |ca: &ClusterCa| {
         ca.issue_between(Role::Node(NodeId(2)), now + HOUR, now + 2 * HOUR)
@@ -135,7 +135,7 @@ async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
 
 /// A dialer verifies which node it has reached. Here node 3 responds at the address of node 2.
 #[tokio::test]
-async fn a_node_that_answers_for_another_is_not_spoken_to() {
+async fn a_node_that_impersonates_another_is_sent_nothing() {
     let ca = authority();
     let (one, three) = (node(&ca, 1, 1), node(&ca, 3, 1));
     one.endpoint
@@ -186,7 +186,7 @@ async fn a_node_is_no_client() {
 
 /// X4, NW-02: in the hello.
 #[tokio::test]
-async fn a_hello_of_another_cluster_is_refused() {
+async fn a_hello_of_another_cluster_is_rejected() {
     let hello = Hello {
         cluster: 5,
         ..raw::hello(2, 1)
@@ -202,18 +202,18 @@ async fn a_hello_of_another_cluster_is_refused() {
 
 /// X4: in the certificate, from an authority that is trusted for both clusters.
 #[tokio::test]
-async fn a_certificate_of_another_cluster_is_refused() {
+async fn a_certificate_of_another_cluster_is_rejected() {
     let (ca, other) = (authority(), ClusterCa::generate(ClusterId(5)).unwrap());
     let both = vec![ca.certificate().clone(), other.certificate().clone()];
     let mut one = start(config(node_identity(&ca, 1).trusting(both.clone()), 1, 1));
     let stranger = node_identity(&other, 2).trusting(both);
     let knocked = knock(&one, &stranger, PEER, &raw::hello(2, 1).frame()).await;
-    refused(&ca, &mut one, knocked, Counter::WrongCluster).await;
+    rejected(&ca, &mut one, knocked, Counter::WrongCluster).await;
 }
 
 /// X4, NW-02.
 #[tokio::test]
-async fn a_peer_without_a_version_in_common_is_refused() {
+async fn a_peer_without_a_version_in_common_is_rejected() {
     let hello = Hello {
         versions: (9, 12),
         ..raw::hello(2, 1)
@@ -229,7 +229,7 @@ async fn a_peer_without_a_version_in_common_is_refused() {
 
 /// NW-02: TLS finds no protocol in common.
 #[tokio::test]
-async fn an_unknown_protocol_is_refused() {
+async fn an_unknown_protocol_is_rejected() {
     let first = raw::hello(2, 1).frame();
     check(
         |ca| node_identity(ca, 2),
@@ -242,7 +242,7 @@ async fn an_unknown_protocol_is_refused() {
 
 /// X5, NW-04.
 #[tokio::test]
-async fn garbage_instead_of_a_hello_is_refused() {
+async fn garbage_instead_of_a_hello_is_rejected() {
     let hello = Hello {
         magic: *b"GET / HT",
         ..raw::hello(2, 1)
@@ -258,7 +258,7 @@ async fn garbage_instead_of_a_hello_is_refused() {
 
 /// X5, NW-04.
 #[tokio::test]
-async fn a_first_frame_of_four_gibibytes_is_refused() {
+async fn a_first_frame_of_four_gibibytes_is_rejected() {
     check(
         |ca| node_identity(ca, 2),
         PEER,
@@ -355,7 +355,7 @@ async fn a_silent_newcomer_is_turned_out() {
     let silent = raw::dial(one.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    refused(&ca, &mut one, Some(silent), Counter::HandshakeTimeout).await;
+    rejected(&ca, &mut one, Some(silent), Counter::HandshakeTimeout).await;
 }
 
 /// X7, NW-07: a client that asks for session resumption and early data gets neither.
@@ -445,15 +445,15 @@ async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
 
     let copy = dial().await.unwrap();
     let _streams = copy.begin(&raw::hello(2, 4).frame()).await.unwrap();
-    let refused = copy.connection.closed().await.to_string();
-    assert!(refused.contains("old copy of its data"), "{refused}");
-    assert!(refused.contains("boot number is 4, but 5 was connected"));
+    let rejected = copy.connection.closed().await.to_string();
+    assert!(rejected.contains("old copy of its data"), "{rejected}");
+    assert!(rejected.contains("boot number is 4, but 5 was connected"));
     assert_eq!(one.count(Counter::StaleBoot), 1);
 }
 
 /// A wiped node returns under its old ID.
 #[tokio::test]
-async fn another_disk_under_a_known_id_is_refused() {
+async fn another_disk_under_a_known_id_is_rejected() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);

@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-async fn found(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
+async fn bootstrap(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
     let mut settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
     settings.protocol.keep_bytes = 0;
     // An election would abort the transfer.
@@ -52,31 +52,31 @@ fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
         let alone = join().await;
         assert!(matches!(alone, Err(JoinError::Manage { .. })), "{alone:?}");
 
-        let founders = [
-            found(&cluster, 1).await,
-            found(&cluster, 2).await,
-            found(&cluster, 3).await,
+        let initial_members = [
+            bootstrap(&cluster, 1).await,
+            bootstrap(&cluster, 2).await,
+            bootstrap(&cluster, 3).await,
         ];
         let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
         for number in 0..64 {
             session.call(vec![number; 64 << 10]).await.unwrap();
         }
-        // A node that falls behind on a busy machine receives the leader's snapshot instead of taking
+        // A node that falls behind receives the leader's snapshot instead of taking
         // its own.
-        until("every founder has a snapshot", || {
-            let mut snapshots = founders.iter().map(|node| node.snapshots());
+        until("every initial member has a snapshot", || {
+            let mut snapshots = initial_members.iter().map(|node| node.snapshots());
             snapshots.all(|snapshots| snapshots.kept + snapshots.received > 0)
         })
         .await;
         let four = join().await.unwrap();
         assert_eq!(four.snapshots().received, 1);
-        let failed = founders.iter().map(|node| node.snapshots().failed);
+        let failed = initial_members.iter().map(|node| node.snapshots().failed);
         assert_eq!(
             failed.sum::<u64>(),
             0,
             "it goes on over the next connection"
         );
-        drop((founders, four));
+        drop((initial_members, four));
     });
 }
 
@@ -156,15 +156,15 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
 }
 
 #[test]
-fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk() {
+fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);
         let address = free_addresses(1)[0];
         let dir = cluster.path();
-        let mut founders = Vec::new();
+        let mut initial_members = Vec::new();
         for id in 1..=3 {
             let started = cluster.start::<Raft, _>(NodeId(id), Everything::default());
-            founders.push(started.await.unwrap());
+            initial_members.push(started.await.unwrap());
         }
         let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
         session.call("first").await.unwrap();
@@ -195,34 +195,34 @@ fn a_join_goes_on_where_it_was_interrupted_and_never_with_a_forgetful_disk() {
         // Its disk is lost, and a new one does not have its promises.
         fs::remove_dir_all(cluster.data(four)).unwrap();
         for _ in 0..2 {
-            let refused = join(four, address, Duration::from_secs(5)).await;
-            let is_refused = |refused: &_| {
-                matches!(refused, Err(JoinError::Manage { source, .. })
+            let rejected = join(four, address, Duration::from_secs(5)).await;
+            let is_rejected = |rejected: &_| {
+                matches!(rejected, Err(JoinError::Manage { source, .. })
                 if *source == ManageError::Impossible)
             };
-            assert!(is_refused(&refused), "{refused:?}");
+            assert!(is_rejected(&rejected), "{rejected:?}");
             // The failed node releases its port asynchronously.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        let refused = cluster.start::<Raft, _>(four, Everything::default()).await;
+        let rejected = cluster.start::<Raft, _>(four, Everything::default()).await;
         assert!(
-            matches!(refused, Err(StartError::Members { .. })),
-            "{refused:?}"
+            matches!(rejected, Err(StartError::Members { .. })),
+            "{rejected:?}"
         );
 
         // A node with a new ID replaces one whose disk is lost, even an initial member.
         let operator = cluster.operator().unwrap();
         made(|left| operator.remove(four, left)).await;
-        let two = founders.remove(1);
+        let two = initial_members.remove(1);
         let vacated = two.address();
         stop(two).await;
         fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
         made(|left| operator.remove(NodeId(2), left)).await;
         let five = join(NodeId(5), vacated, PATIENCE).await.unwrap();
-        stop(founders.remove(1)).await;
+        stop(initial_members.remove(1)).await;
         session.call("second").await.unwrap();
         assert!(five.group().unwrap().is_voter(NodeId(5)));
-        drop((founders, five));
+        drop((initial_members, five));
     });
 }
 
@@ -238,10 +238,10 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
         Everything::default(),
         PATIENCE,
     );
-    let refused = joined.await;
+    let rejected = joined.await;
     assert!(
-        matches!(refused, Err(JoinError::Founder { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(JoinError::Founder { .. })),
+        "{rejected:?}"
     );
     assert!(!cluster.data(one).exists());
 }
@@ -251,10 +251,10 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
 async fn a_node_that_is_started_before_it_has_joined_is_told_to_join() {
     let cluster = TestDir::new(1);
     let started = cluster.start::<Raft, _>(NodeId(2), Everything::default());
-    let refused = started.await.unwrap_err();
+    let rejected = started.await.unwrap_err();
     assert!(
-        refused.to_string().contains("`ClusterDir::join`"),
-        "{refused}"
+        rejected.to_string().contains("`ClusterDir::join`"),
+        "{rejected}"
     );
 }
 
@@ -268,10 +268,10 @@ async fn a_node_joins_only_where_others_reach_it() {
     for (node, address) in [(2, "0.0.0.0:7000"), (3, "[::]:7000"), (4, "127.0.0.1:0")] {
         let (node, address) = (NodeId(node), address.parse().unwrap());
         let joined = cluster.join::<Raft, _>(node, address, Everything::default(), PATIENCE);
-        let refused = joined.await;
+        let rejected = joined.await;
         assert!(
-            matches!(refused, Err(JoinError::Address { .. })),
-            "{refused:?}"
+            matches!(rejected, Err(JoinError::Address { .. })),
+            "{rejected:?}"
         );
     }
     assert_eq!(files(), before, "no certificate, no disk");
@@ -293,10 +293,10 @@ fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
         let (data, disk) = (cluster.data(two), dir.join("disk"));
         fs::rename(&data, dir.join("away")).unwrap();
         symlink(disk.join("data-2"), &data).unwrap();
-        let refused = join().await;
+        let rejected = join().await;
         assert!(
-            matches!(refused, Err(JoinError::NotMounted { .. })),
-            "{refused:?}"
+            matches!(rejected, Err(JoinError::NotMounted { .. })),
+            "{rejected:?}"
         );
 
         fs::create_dir(&disk).unwrap();

@@ -52,7 +52,7 @@ async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
 }
 
 #[tokio::test]
-async fn a_delay_is_at_least_what_was_asked_for() {
+async fn a_delay_is_at_least_the_configured_one() {
     let ca = authority();
     let link = LinkControl::new(3);
     let (mut one, mut two) = (linked(&ca, 1, &link), node(&ca, 2, 1));
@@ -161,7 +161,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
 /// A follower cannot use anything after a dropped message, so the leader would resend and drop it
 /// again.
 #[tokio::test]
-async fn nothing_is_dropped_of_what_a_log_sends_to_a_follower_at_once() {
+async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
     let of_raft = raft::Config::new(NodeId(1), Membership::default());
     let of_paxos = multipaxos::Options::default();
     for (window, longest) in [
@@ -253,7 +253,7 @@ async fn a_message_that_is_on_its_way_when_its_connection_is_replaced_arrives_wh
 
 /// P9: a message that the peer's wire version does not support is not sent.
 #[tokio::test]
-async fn a_newer_node_sends_an_older_one_only_what_it_knows() {
+async fn a_newer_node_sends_an_older_one_only_messages_of_its_version() {
     let ca = authority();
     let of_version = |id: u16, newest| {
         let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);

@@ -280,7 +280,7 @@ fn small_keys_are_read_without_pem_too() {
 }
 
 #[test]
-fn a_certificate_that_nobody_would_accept_is_refused_with_its_file_and_dates() {
+fn a_certificate_that_nobody_would_accept_is_rejected_with_its_file_and_dates() {
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
@@ -321,7 +321,7 @@ fn a_certificate_that_nobody_would_accept_is_refused_with_its_file_and_dates() {
 
 /// For example, one issued by another program's CA.
 #[test]
-fn a_certificate_without_a_name_of_ours_is_refused_with_its_file_and_the_way_out() {
+fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy() {
     let directory = Credentials::new();
     let other = rcgen::generate_simple_self_signed(["node-3".to_owned()]).unwrap();
     fs::write(directory.file("node.pem"), other.cert.pem()).unwrap();
@@ -459,7 +459,7 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
     assert_eq!(directory.load().unwrap().key(), replaced.key());
 }
 
-/// A node that runs as another user must be able to read what root renews.
+/// A node that runs as another user must be able to read the files that root renews.
 #[test]
 fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
     let directory = Credentials::new();
@@ -514,7 +514,7 @@ fn a_clock_that_is_behind_renews_nothing() {
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
-    let refused = || {
+    let rejected = || {
         let before = fs::read(&certificate).unwrap();
         let error = authority.renew(&certificate, &key, 90 * DAY).unwrap_err();
         assert!(matches!(error, NetError::ClockBehind { .. }), "{error}");
@@ -525,13 +525,13 @@ fn a_clock_that_is_behind_renews_nothing() {
     let now = SystemTime::now();
     let later = authority.issue_between(NODE, now + 10 * DAY, now + 100 * DAY);
     directory.save(&later.unwrap());
-    refused();
+    rejected();
 
     // A renewed certificate keeps its original start date.
     directory.save(&authority.issue(NODE).unwrap());
     let dir = fs::File::open(directory.dir.path()).unwrap();
     dir.set_modified(now + 10 * DAY).unwrap();
-    refused();
+    rejected();
     // Some clock skew between machines is tolerated.
     dir.set_modified(now + DAY / 24).unwrap();
     authority.renew(&certificate, &key, 90 * DAY).unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The idle timeout is longer than the test, so only the restarted node's stateless reset can tell
 /// its peer that the old connection is gone.
 #[test]
-fn a_peer_learns_of_a_restart_at_once() {
+fn a_peer_learns_of_a_restart_immediately() {
     let ca = authority();
     let settings = |id: u16, boot| {
         let identity = ca.issue(Role::Node(NodeId(id))).unwrap();

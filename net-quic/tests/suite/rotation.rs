@@ -37,7 +37,7 @@ async fn a_connection_ends_with_its_certificate() {
 
 /// As after `certs --renew`. The peers must not be disconnected when the old certificates expire.
 #[test]
-fn a_connection_is_replaced_before_its_certificates_end_and_stands_on_the_renewed_ones() {
+fn a_connection_is_replaced_before_its_certificates_expire_and_uses_the_renewed_ones() {
     in_virtual_time(async {
         let ca = authority();
         let now = wall_clock();
@@ -53,7 +53,7 @@ fn a_connection_is_replaced_before_its_certificates_end_and_stands_on_the_renewe
         for (node, id) in [(&one, 1), (&two, 2)] {
             node.endpoint.reload(&node_identity(&ca, id)).unwrap();
         }
-        until("the first certificates have ended", || {
+        until("the first certificates have expired", || {
             wall_clock() > soon + Duration::from_secs(1)
         })
         .await;
@@ -65,7 +65,7 @@ fn a_connection_is_replaced_before_its_certificates_end_and_stands_on_the_renewe
 }
 
 #[test]
-fn a_client_goes_on_with_another_certificate_when_its_first_one_ends() {
+fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
     in_virtual_time(async {
         let ca = authority();
         let one = node(&ca, 1, 1);
@@ -82,13 +82,13 @@ fn a_client_goes_on_with_another_certificate_when_its_first_one_ends() {
         };
         call().await;
         for other in [ca.issue(Role::Operator), authority().issue(Role::Operator)] {
-            let refused = client.reload(&other.unwrap());
-            assert!(matches!(refused, Err(NetError::WrongIdentity { .. })));
+            let rejected = client.reload(&other.unwrap());
+            assert!(matches!(rejected, Err(NetError::WrongIdentity { .. })));
         }
         client.reload(&ca.issue(Role::Client).unwrap()).unwrap();
         call().await;
         assert_eq!(one.count(Counter::ClientsConnected), 2);
-        until("the first certificate has ended", || {
+        until("the first certificate has expired", || {
             wall_clock() > soon + Duration::from_secs(1)
         })
         .await;
@@ -141,7 +141,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
     assert_eq!(one.count(Counter::PeersLost), 0, "nobody is told of a loss");
     let identity = node_identity(&old, 3).trusting(vec![new.certificate().clone()]);
     let _knocked = knock(&one, &identity, PEER, &raw::hello(3, 1).frame()).await;
-    until("the old certificate is refused", || {
+    until("the old certificate is rejected", || {
         one.count(Counter::HandshakeFailed) == 1
     })
     .await;
@@ -149,7 +149,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
 
 /// TLS consults only the first list.
 #[tokio::test]
-async fn a_client_refuses_a_node_that_any_of_its_lists_names() {
+async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
     let ca = authority();
     let (stolen, other) = (node_identity(&ca, 3), node_identity(&ca, 2));
     let lists = [&other, &stolen].map(|gone| ca.revoke(&[&gone.chain()[0]]).unwrap());
@@ -164,14 +164,14 @@ async fn a_client_refuses_a_node_that_any_of_its_lists_names() {
     reloaded.inspect(NodeId(3), PATIENCE).await.unwrap();
     reloaded.reload(&aware).unwrap();
     for client in [reloaded, new] {
-        let refused = client.inspect(NodeId(3), PATIENCE).await.unwrap_err();
-        assert!(refused.to_string().contains("was revoked"), "{refused}");
+        let rejected = client.inspect(NodeId(3), PATIENCE).await.unwrap_err();
+        assert!(rejected.to_string().contains("was revoked"), "{rejected}");
     }
 }
 
 /// TLS applies a list only to certificates of the CA that signed it.
 #[tokio::test]
-async fn what_the_new_authority_has_revoked_of_the_old_one_is_refused_before_it_is_served() {
+async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it_is_served() {
     let (old, new) = (authority(), authority());
     let both = vec![old.certificate().clone(), new.certificate().clone()];
     let node = node_identity(&old, 2).trusting(both.clone());
@@ -181,14 +181,14 @@ async fn what_the_new_authority_has_revoked_of_the_old_one_is_refused_before_it_
     let (one, two) = (start(config(own, 1, 1)), start(config(node, 2, 1)));
     one.endpoint.serve(Echo, String::new);
     introduce(&[&one, &two]);
-    until("the node is refused", || {
+    until("the node is rejected", || {
         one.count(Counter::CertificateRevoked) > 0
     })
     .await;
     let addresses = [(NodeId(1), one.address)].into();
     let client = Client::connect(addresses, &client, Limits::default(), None).unwrap();
-    let refused = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
-    assert!(refused.to_string().contains("was revoked"), "{refused}");
+    let rejected = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    assert!(rejected.to_string().contains("was revoked"), "{rejected}");
     assert_eq!(one.count(Counter::PeersConnected), 0);
     assert_eq!(one.count(Counter::ClientsConnected), 0);
 }

@@ -106,14 +106,14 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         // A survivor with a corrupt file is still readable, because another may know the limit.
         fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
         let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-        let refused =
+        let rejected =
             recovery::recover::<Raft>(&damaged, &cluster.scratch("newer"), &free_addresses(1));
-        let why = explain(&refused.unwrap_err());
+        let why = explain(&rejected.unwrap_err());
         assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
 
         fs::write(new.data(one).join("sessions"), "2 3\n").unwrap();
-        let refused = new.start::<Raft, _>(one, Done::default()).await;
-        let why = explain(&refused.unwrap_err());
+        let rejected = new.start::<Raft, _>(one, Done::default()).await;
+        let why = explain(&rejected.unwrap_err());
         assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
     });
 }
@@ -142,7 +142,10 @@ fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
         .await;
         let late = cluster.start::<Raft, _>(NodeId(3), Done::default());
         nodes.push(late.await.unwrap());
-        until("the last founder keeps a limit", || kept(NodeId(3)).is_ok()).await;
+        until("the last initial member keeps a limit", || {
+            kept(NodeId(3)).is_ok()
+        })
+        .await;
         assert!(keeps_two(NodeId(3)), "{:?}", kept(NodeId(3)));
         for node in nodes {
             node.shutdown().await.unwrap();

@@ -55,7 +55,7 @@ async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
 
 /// On a slow link, a large command takes longer than one attempt, and each attempt resends it.
 #[test]
-fn a_call_that_takes_longer_than_an_attempt_is_answered() {
+fn a_call_that_takes_longer_than_an_attempt_completes() {
     in_virtual_time(async {
         const ATTEMPT: Duration = Duration::from_millis(50);
         struct Slow;
@@ -98,7 +98,7 @@ fn one_call_of_a_pool_has_a_deadline_of_its_own() {
 /// A leader accepts a large command and crashes. The next leader has a lower limit for new
 /// commands, but still commits this one. Retrying until the outcome is known would never end.
 #[test]
-fn a_refusal_after_an_attempt_of_unknown_outcome_does_not_deny_that() {
+fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution() {
     in_virtual_time(async {
         #[derive(Default)]
         struct Changed(AtomicBool);
@@ -113,16 +113,16 @@ fn a_refusal_after_an_attempt_of_unknown_outcome_does_not_deny_that() {
         }
         let (_one, client) = serving(Changed::default());
         let mut session = client.session(PATIENCE).await.unwrap();
-        // Enough for the second attempt on a busy machine.
+        // Enough for the second attempt.
         session.patience = Duration::from_secs(2);
         let result = session.call("a long command").await;
         let expired = Refusal::SessionExpired;
         let may_be_done = matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
         assert!(may_be_done, "{result:?}");
         session.patience = PATIENCE;
-        let refused = session.call("another").await;
-        let is_refused = matches!(refused, Err(SessionError::Refused(Refusal::TooLarge)));
-        assert!(is_refused, "{refused:?}");
+        let rejected = session.call("another").await;
+        let is_rejected = matches!(rejected, Err(SessionError::Refused(Refusal::TooLarge)));
+        assert!(is_rejected, "{rejected:?}");
     });
 }
 

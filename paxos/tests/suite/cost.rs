@@ -1,4 +1,4 @@
-//! What a decision costs, counted exactly in virtual time, against the figures of the literature
+//! The cost of a decision, counted exactly in virtual time, against the figures of the literature
 //! (a message to oneself is free and not counted).
 
 use consensus_core::{

@@ -1,4 +1,4 @@
-//! The tests of Paxos: one program, because what they share takes longest to compile.
+//! The Paxos tests. They are one program, because their shared code dominates the compile time.
 
 mod cluster;
 mod cost;

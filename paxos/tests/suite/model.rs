@@ -111,18 +111,14 @@ fn a_proposer_that_comes_back_agrees_with_itself() {
 }
 
 #[test]
-fn two_proposers_agree_although_a_log_is_written_anew_before_a_crash() {
+fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
     let bounds = Bounds {
         crashes: 1,
         reclaims: 1,
         ..Bounds::default()
     };
     let found = explore(&frugal(), bounds, &duel());
-    found.assert_complete(
-        "two proposers, one crash, one log written anew",
-        10_000,
-        &[],
-    );
+    found.assert_complete("two proposers, one crash, one log rewritten", 10_000, &[]);
 }
 
 /// A single node whose log is rewritten one register at a time. Between two steps of a pass,
@@ -168,7 +164,7 @@ fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
 }
 
 #[test]
-fn a_read_beside_a_proposal_tells_only_what_is_chosen() {
+fn a_read_beside_a_proposal_returns_only_a_chosen_value() {
     let bounds = Bounds {
         crashes: 1,
         alarms: 1,
@@ -267,7 +263,7 @@ mod planted {
     }
 
     #[test]
-    fn a_read_of_what_is_not_chosen_is_found() {
+    fn a_read_of_an_unchosen_value_is_found() {
         let requests = [vec![propose(1, "x")], vec![], vec![read(2)]];
         let bounds = Bounds {
             crashes: 0,

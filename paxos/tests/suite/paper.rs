@@ -1,4 +1,4 @@
-//! Claims of the paper, a test for each, and tests of what goes wrong without them.
+//! One test for each claim of the paper, and tests of the failures that occur without its rules.
 
 use crate::cluster::*;
 use consensus_core::{
@@ -92,7 +92,7 @@ fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
 }
 
-/// PX-01: an acceptor that answered keeps its promise through a crash.
+/// PX-01: an acceptor that responded keeps its promise through a crash.
 #[test]
 fn px_01_a_promise_survives_a_crash() {
     let mut c = cluster(3);
@@ -158,7 +158,7 @@ fn px_03_a_restarted_proposer_never_uses_a_ballot_twice() {
     assert_eq!(c.chosen(1, token), Some(&b"y"[..]));
 }
 
-/// PX-03: an acceptor refuses a second value for one ballot and counts it in its status.
+/// PX-03: an acceptor rejects a second value for one ballot and counts it in its status.
 #[test]
 fn px_03_one_ballot_carries_one_value() {
     let mut c = cluster(3);
@@ -174,7 +174,7 @@ fn px_03_one_ballot_carries_one_value() {
 
 /// PX-05: a quorum is a set of acceptors; a duplicate changes nothing.
 #[test]
-fn px_05_a_duplicate_answer_counts_once() {
+fn px_05_a_duplicate_response_counts_once() {
     let mut c = cluster(5);
     let token = c.propose(1, "x");
     c.deliver(1, 2, "Prepare");
@@ -362,10 +362,10 @@ fn px_10_duelling_proposers_need_a_back_off() {
     assert!(duel(patient, 10).is_some());
 }
 
-/// PX-11: what a quorum has accepted is completed by any later proposer. Its own value is not
+/// PX-11: any later proposer completes a value that a quorum has accepted. Its own value is not
 /// chosen, and its application learns the chosen one.
 #[test]
-fn px_11_a_later_proposer_completes_what_was_chosen() {
+fn px_11_a_later_proposer_completes_the_chosen_value() {
     let mut c = cluster(3);
     c.propose(1, "x");
     c.deliver(1, 2, "Prepare");
@@ -381,10 +381,10 @@ fn px_11_a_later_proposer_completes_what_was_chosen() {
     assert_eq!(c.chosen(3, token), Some(&b"x"[..]));
 }
 
-/// PX-14: quorums that could decide without each other are refused when they are configured
+/// PX-14: quorums that could decide without each other are rejected when they are configured
 /// [Howard16].
 #[test]
-fn px_14_quorums_that_need_not_meet_are_refused() {
+fn px_14_quorums_that_need_not_meet_are_rejected() {
     let members = Members::new((1..=4).map(NodeId)).expect("distinct");
     let config = |phase1, phase2| {
         let options = Options {
@@ -423,9 +423,9 @@ fn flexible_quorums_decide_with_two_of_four() {
     assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
 }
 
-/// PX-15: ballots that no correct node can have are refused and counted; nothing wraps.
+/// PX-15: ballots that no correct node can have are rejected and counted; nothing wraps.
 #[test]
-fn px_15_extreme_and_foreign_ballots_are_refused() {
+fn px_15_extreme_and_foreign_ballots_are_rejected() {
     let mut c = cluster(3);
     for round in [0, Ballot::ROUND_LIMIT, u64::MAX] {
         c.invent(1, 2, prepare(round, 1));
@@ -440,12 +440,12 @@ fn px_15_extreme_and_foreign_ballots_are_refused() {
     };
     c.invent(1, 2, extreme);
     assert!(c.network.is_empty(), "{:?}", c.network);
-    let refused = consensus_core::Protocol::status(&c[2].protocol).refused;
+    let rejected = consensus_core::Protocol::status(&c[2].protocol).refused;
     assert_eq!(
         (
-            refused.unsound_numbers,
-            refused.foreign_ballots,
-            refused.strangers
+            rejected.unsound_numbers,
+            rejected.foreign_ballots,
+            rejected.strangers
         ),
         (7, 2, 1)
     );
@@ -461,9 +461,10 @@ fn px_15_extreme_and_foreign_ballots_are_refused() {
     assert_eq!(c.chosen(2, token), Some(&b"x"[..]));
 }
 
-/// PX-15: when a hostile peer has really used up the rounds, the answer says so, and nothing panics.
+/// PX-15: when a hostile peer has really used up the rounds, the response says so, and nothing
+/// panics.
 #[test]
-fn px_15_exhausted_ballots_are_a_refusal() {
+fn px_15_exhausted_ballots_cause_a_rejection() {
     let mut c = cluster(3);
     c.invent(1, 2, prepare(Ballot::ROUND_LIMIT - 1, 1));
     let token = c.propose(2, "x");

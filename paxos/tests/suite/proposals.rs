@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A rejection carries the ballot to outrank, so one loss suffices to catch up.
 #[test]
-fn a_rejected_proposer_outranks_at_once() {
+fn a_rejected_proposer_outranks_immediately() {
     let mut c = cluster(3);
     for node in [2, 3] {
         let from = if node == 2 { 3 } else { 2 };
@@ -51,12 +51,12 @@ fn a_lossy_network_only_delays() {
     assert!(c[1].timers.is_empty(), "nothing is left to wait for");
 }
 
-/// How often node 1 repeats its question within ten seconds without an answer.
+/// How often node 1 retransmits within ten seconds without a response.
 fn repeats(c: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
     let (mut waited, mut repeats) = (Duration::ZERO, 0);
     loop {
         let after = c[1].timers.values().next();
-        waited += *after.expect("it waits for answers").start();
+        waited += *after.expect("it waits for responses").start();
         if waited > Duration::from_secs(10) {
             return repeats;
         }
@@ -80,9 +80,10 @@ fn a_long_value_is_seldom_asked_for_or_sent_again() {
     assert_eq!(repeats(&mut c, Timer::Ask), 3);
 }
 
-/// What was on its way is lost with the connection, and the next copy of a long value would come late.
+/// The messages in flight are lost with the connection, and a long value would be retransmitted
+/// late.
 #[test]
-fn a_long_proposal_that_needs_a_lost_node_begins_anew() {
+fn a_long_proposal_that_needs_a_lost_node_restarts() {
     let mut c = cluster(3);
     let token = c.propose(1, &"x".repeat(1 << 20));
     c.deliver(1, 2, "Prepare");
@@ -149,11 +150,11 @@ fn every_prefix_of_a_log_is_a_legal_state() {
     }
     let contradiction = [record(1, Some("x")), record(1, Some("y"))];
     let records = (1..).map(Lsn).zip(contradiction);
-    let refused = <paxos::Paxos as consensus_core::Protocol>::recover(config, Boot(2), records);
-    assert_eq!(refused.map(drop).map_err(|error| error.lsn), Err(Lsn(2)));
+    let rejected = <paxos::Paxos as consensus_core::Protocol>::recover(config, Boot(2), records);
+    assert_eq!(rejected.map(drop).map_err(|error| error.lsn), Err(Lsn(2)));
 }
 
-/// Proposals for one instance at one node share one proposal; each is answered.
+/// Proposals for one instance at one node share one proposal; each gets a response.
 #[test]
 fn proposals_of_one_node_share_a_ballot() {
     let mut c = cluster(3);
@@ -165,9 +166,9 @@ fn proposals_of_one_node_share_a_ballot() {
     }
 }
 
-/// A cancelled proposal is not answered, and leaves nothing behind.
+/// A cancelled proposal gets no response, and leaves no state behind.
 #[test]
-fn a_cancelled_proposal_is_not_answered() {
+fn a_cancelled_proposal_gets_no_response() {
     let mut c = cluster(3);
     let token = c.propose(1, "x");
     c.input(1, Input::Request(Request::Cancel { token }));
@@ -180,7 +181,7 @@ fn a_cancelled_proposal_is_not_answered() {
     );
 }
 
-/// What runs at a time is bounded; version zero is no version.
+/// The number of concurrent proposals is bounded, and version zero is invalid.
 #[test]
 fn too_many_proposals_and_version_zero_are_rejected() {
     let mut c = with(

@@ -76,7 +76,8 @@ impl Node {
     }
 }
 
-/// The disk asks for room when its log is twice as long as what lives in it, and repeats that after each MiB.
+/// The disk asks for space when its log is twice the size of its live records, and again after each
+/// MiB.
 #[test]
 fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
     const KEYS: u64 = 60_000;

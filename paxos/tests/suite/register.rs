@@ -22,7 +22,8 @@ fn a_quiet_read_takes_one_round_trip() {
     assert_eq!(c[2].writes, written);
 }
 
-/// A quorum that reports one ballot is proof enough after all nodes have forgotten what they learned.
+/// A quorum that reports one ballot is proof enough after all nodes have forgotten the learned
+/// value.
 #[test]
 fn a_read_after_a_power_loss_needs_no_repair() {
     let mut c = cluster(3);
@@ -34,7 +35,7 @@ fn a_read_after_a_power_loss_needs_no_repair() {
     assert_eq!(c.newest(2, token), Some((1, &b"x"[..])));
 }
 
-/// Before the first choice a read answers version zero, even while something is promised.
+/// Before the first choice a read returns version zero, even after a promise.
 #[test]
 fn a_read_before_the_first_choice_finds_nothing() {
     let mut c = cluster(3);
@@ -46,10 +47,10 @@ fn a_read_before_the_first_choice_finds_nothing() {
     assert_eq!(c.newest(3, token), Some((0, &b""[..])));
 }
 
-/// A value accepted by some is never answered before it is known to be chosen; the reader completes
-/// it when its proposer does not.
+/// A value that some nodes accepted is never returned before it is known to be chosen; the reader
+/// completes it when its proposer does not.
 #[test]
-fn a_read_completes_what_it_finds_open() {
+fn a_read_completes_an_open_instance() {
     let mut c = cluster(3);
     c.propose(1, "x");
     c.deliver(1, 2, "Prepare");
@@ -120,7 +121,8 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     let mut c = cluster(3);
     let token = c.read(3);
     c.lose(3, 1, "Query");
-    // 3 has answered itself: nothing accepted. Now x is chosen by 1 and 3, and 2 takes part in version 2.
+    // Node 3's own acceptor has reported no accepted value. Now x is chosen by 1 and 3, and 2 takes
+    // part in version 2.
     c.propose(1, "x");
     c.deliver(1, 3, "Prepare");
     c.deliver(3, 1, "Promise");
@@ -141,7 +143,7 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     assert!((version, value) == (1, b"x") || (version, value) == (2, b"y"));
 }
 
-/// An acceptor that takes part in version 2 answers superseded for version 1, forever.
+/// An acceptor that takes part in version 2 reports version 1 as superseded, forever.
 #[test]
 fn an_older_version_is_superseded() {
     let mut c = cluster(3);
@@ -167,7 +169,7 @@ fn an_older_version_is_superseded() {
 
 /// A proposer of a version whose outcome is known gets that outcome immediately.
 #[test]
-fn a_late_proposer_is_told_what_was_chosen() {
+fn a_late_proposer_is_told_the_chosen_value() {
     let mut c = cluster(3);
     c.propose(1, "x");
     c.settle_without(&[3]);
@@ -231,7 +233,7 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
 /// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
 /// not been rewritten up to the new limit.
 #[test]
-fn a_pass_that_is_asked_for_more_midway_releases_only_what_it_has_looked_for() {
+fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
     let options = paxos::Options {
         reclaim_step: 1,
         ..paxos::Options::default()
@@ -270,7 +272,7 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_what_it_has_looked_for() {
 /// A register is rewritten as its acceptance followed by the higher promise. A crash between the
 /// two keeps only the acceptance, so the promise still depends on the old record.
 #[test]
-fn half_a_register_that_was_written_anew_does_not_stand_for_the_whole() {
+fn half_a_register_that_was_rewritten_does_not_stand_for_the_whole() {
     let mut c = cluster(3);
     c.propose(2, "v");
     c.settle();
@@ -299,7 +301,7 @@ fn half_a_register_that_was_written_anew_does_not_stand_for_the_whole() {
 
 /// The reader completes version 1 while version 2 is accepted by its proposer alone, which then dies.
 #[test]
-fn a_read_goes_on_when_what_it_completed_is_outdated() {
+fn a_read_continues_when_the_version_it_completed_is_outdated() {
     let mut c = cluster(3);
     let pass = |c: &mut Cluster, messages: &[(u16, u16, &'static str)]| {
         for (from, to, kind) in messages {
@@ -343,7 +345,7 @@ fn a_read_goes_on_when_what_it_completed_is_outdated() {
     assert_eq!(c.newest(3, token), Some((2, &b"y"[..])));
 }
 
-/// Forgetting never loses what others may need.
+/// Forgetting never drops state that other nodes may need.
 #[test]
 fn a_forgotten_instance_is_still_superseded() {
     let mut c = cluster(3);
@@ -362,7 +364,7 @@ fn a_forgotten_instance_is_still_superseded() {
     assert!(matches!(c.told(1, token), Some(Event::Superseded { .. })));
 }
 
-/// Every message and record decodes to what was encoded; no prefix and no extension of its bytes
+/// Every message and record decodes to the encoded value; no prefix and no extension of its bytes
 /// decodes at all.
 #[test]
 fn messages_and_records_survive_the_wire() {

@@ -8,7 +8,7 @@ fn corpus() -> Corpus<Paxos, RegisterWords> {
     Corpus::new(env!("CARGO_MANIFEST_DIR"), Options::set)
 }
 
-/// `SCENARIO_SVG=folder` keeps the drawing, to be looked at.
+/// `SCENARIO_SVG=directory` keeps the drawing, to be looked at.
 #[test]
 fn a_scenario_is_drawn_with_its_title() {
     let transcript = corpus().check("px10_duelling_proposers");
@@ -25,7 +25,7 @@ const CHOSEN: &str = "nodes 3\npropose a k@1 X\nuntil converged\nexpect chosen k
 const READ: &str = "read a k\nuntil converged\nexpect newest k@1 X at a";
 
 #[test]
-fn what_a_node_was_told_counts_after_a_restart_and_a_read_finds_it() {
+fn a_learned_value_counts_after_a_restart_and_a_read_finds_it() {
     let restart = "crash all\nrestart all\nuntil converged";
     let text = format!("{CHOSEN}\n{restart}\nexpect chosen k@1 X at a\n{READ}");
     play::<Paxos, RegisterWords>(&text).expect("it survives");
@@ -33,7 +33,7 @@ fn what_a_node_was_told_counts_after_a_restart_and_a_read_finds_it() {
 
 /// Otherwise no scenario could show that a value is lost.
 #[test]
-fn an_emptied_disk_and_a_new_read_make_a_node_forget_what_it_was_told() {
+fn an_emptied_disk_and_a_new_read_make_a_node_forget_a_learned_value() {
     let wiped = "crash all\nwipe a\nwipe b\nwipe c";
     let wiped_while_it_runs = "disk a by hand\npropose a j@1 Y\nwipe a\nfail-sync a";
     let read_again = format!("{READ}\nread a k");

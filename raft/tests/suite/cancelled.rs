@@ -1,6 +1,6 @@
 //! Cancelled requests.
 
-use crate::bare::Group;
+use crate::cluster::Group;
 use consensus_core::{
     Index, Input, NodeId, Protocol as _, Token,
     contract::replicated_log::{Event, Reason, Request},
@@ -42,7 +42,7 @@ fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported() {
 }
 
 #[test]
-fn a_proposal_that_is_cancelled_at_once_is_not_reported() {
+fn a_proposal_that_is_cancelled_immediately_is_not_reported() {
     let mut group = Group::led(3);
     let propose = Request::Propose {
         token: Some(TOKEN),

@@ -1,7 +1,7 @@
-//! A member that no longer has what it has acknowledged, because its disk was replaced. Node 1 leads, and its log has ten
-//! entries.
+//! A member that has lost acknowledged entries, because its disk was replaced. Node 1 leads, and
+//! its log has ten entries.
 
-use crate::bare::{Node, NodeExt as _, config};
+use crate::cluster::{Node, NodeExt as _, config};
 use consensus_core::{Index, Input, Protocol as _, log::Commands};
 use raft::{Message, Timer};
 
@@ -41,7 +41,7 @@ fn appends(node: &mut Node, peer: u16) -> Vec<Index> {
 }
 
 /// The new disk is empty, and lacks the entry `asked`.
-fn refuses(node: &mut Node, peer: u16, asked: u64) {
+fn rejects(node: &mut Node, peer: u16, asked: u64) {
     let refusal = Message::Conflict {
         term: 1,
         asked: Index(asked),
@@ -56,15 +56,15 @@ fn acknowledged(peer: u16) -> Node {
     let mut node = leader();
     let matched = Index(5);
     node.receive(peer, Message::Appended { term: 1, matched });
-    refuses(&mut node, peer, 8);
+    rejects(&mut node, peer, 8);
     assert_eq!(appends(&mut node, peer).last(), Some(&Index(6)));
     node
 }
 
 #[test]
-fn a_voter_that_denies_what_it_acknowledged_is_not_sent_the_same_without_pause() {
+fn a_voter_that_lost_acknowledged_entries_is_not_sent_them_without_pause() {
     let mut node = acknowledged(2);
-    refuses(&mut node, 2, 5);
+    rejects(&mut node, 2, 5);
     assert_eq!(appends(&mut node, 2), []);
     let mut sent = Vec::new();
     for round in 1..=5 {
@@ -78,6 +78,6 @@ fn a_voter_that_denies_what_it_acknowledged_is_not_sent_the_same_without_pause()
 #[test]
 fn a_learner_with_a_new_disk_is_sent_everything() {
     let mut node = acknowledged(4);
-    refuses(&mut node, 4, 5);
+    rejects(&mut node, 4, 5);
     assert_eq!(appends(&mut node, 4), [Index(1)]);
 }

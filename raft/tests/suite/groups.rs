@@ -23,7 +23,7 @@ struct Replica {
     synced: Lsn,
 }
 
-/// What the replicas of one machine were seen to do.
+/// Observations of the replicas on one machine.
 #[derive(Default)]
 struct Machine {
     replicas: BTreeMap<GroupId, Replica>,

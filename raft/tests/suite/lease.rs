@@ -1,6 +1,6 @@
-//! What a lease relies on at a follower.
+//! The follower behaviour that a lease relies on.
 
-use crate::bare::{Node, NodeExt as _, config};
+use crate::cluster::{Node, NodeExt as _, config};
 use consensus_core::{Index, Input};
 use raft::{Config, Message, Timer};
 

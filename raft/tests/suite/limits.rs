@@ -1,6 +1,6 @@
 //! Limits at their ends.
 
-use crate::bare::{Group, Node, NodeExt as _, config};
+use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Input, NodeId, Token,
     contract::replicated_log::{Event, MemberChange, Request},
@@ -8,7 +8,7 @@ use consensus_core::{
 use raft::Config;
 
 #[test]
-fn a_leader_that_may_send_nothing_is_refused() {
+fn a_leader_that_may_send_nothing_is_rejected() {
     let nothing = [
         Config {
             inflight_appends_max: 0,

@@ -156,7 +156,7 @@ fn a_state_that_others_can_read_passes_as_it_does_alone() {
     assert_eq!(shared.checks, alone.checks);
 }
 
-/// The first of `seeds` that finds the bug, and what it says.
+/// The first of `seeds` that finds the bug, and its report.
 fn found(bug: Bug, seeds: u64) -> (u64, String) {
     let test = MachineTest::new(move |_| Store::with(bug), command);
     let found = (0..seeds).find_map(|seed| Some((seed, test.run::<Raft>(seed).violation?)));
@@ -175,9 +175,9 @@ fn a_snapshot_that_drops_an_entry_is_found_within_five_seeds() {
     assert!(text.contains("snapshot at entry "), "{text}");
 }
 
-/// States are compared by what a snapshot holds, so only a later result shows the bug.
+/// States are compared through their snapshots, so only a later result shows the bug.
 #[test]
-fn what_every_snapshot_lacks_is_found_within_five_seeds() {
+fn state_missing_from_every_snapshot_is_found_within_five_seeds() {
     let (_, text) = found(Bug::SnapshotDropsACounter, 5);
     assert!(text.contains("the result of entry "), "{text}");
     // Otherwise the message would point users to `apply`.
@@ -299,7 +299,7 @@ impl StateMachine for Directory {
 }
 
 #[test]
-fn a_question_for_the_leader_is_answered_as_at_a_real_node() {
+fn a_query_for_the_leader_is_served_as_at_a_real_node() {
     let sum = run_machine::<Raft, Directory>(0..20, |chance| match chance.below(3) {
         0 => WHO_LEADS.into(),
         _ => format!("{}=1", chance.below(12)).into(),
@@ -378,7 +378,7 @@ fn a_state_machine_to_which_nothing_is_applied_does_not_pass() {
 
 /// The group also makes no progress, but the violation names the real cause.
 #[test]
-fn commands_that_are_always_refused_are_named() {
+fn commands_that_are_always_rejected_are_named() {
     let settings = Settings {
         safety: Duration::from_secs(1),
         liveness: Duration::from_secs(1),

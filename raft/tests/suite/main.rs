@@ -1,7 +1,7 @@
 //! The tests of Raft, in one binary because their shared code dominates compile time.
 
-mod bare;
 mod cancelled;
+mod cluster;
 mod cost;
 mod former_disk;
 mod groups;
@@ -15,10 +15,10 @@ mod nodes;
 mod operator;
 mod own_disk;
 mod paper;
+mod quiescence;
 mod readmitted;
 mod reads;
 mod recovery;
-mod rest;
 mod scenarios;
 mod service;
 mod simulation;

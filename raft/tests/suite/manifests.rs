@@ -1,6 +1,6 @@
 //! A node's handling of an incorrect manifest from its application or a peer.
 
-use crate::bare::{Node, NodeExt as _, config};
+use crate::cluster::{Node, NodeExt as _, config};
 use consensus_core::{
     Epoch, Index, Input, NodeId, Protocol as _,
     contract::replicated_log::{Manifest, Membership, Request, SnapshotId},
@@ -23,7 +23,7 @@ fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
 }
 
 #[test]
-fn a_snapshot_of_a_group_without_voters_is_refused() {
+fn a_snapshot_of_a_group_without_voters_is_rejected() {
     let mut node = Node::with(config(2, 3), []);
     let heartbeat = Message::Heartbeat {
         term: 1,

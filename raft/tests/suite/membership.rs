@@ -1,6 +1,6 @@
 //! The boundaries of the rules for membership changes.
 
-use crate::bare::{Group, Node, NodeExt as _, config};
+use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Epoch, Index, Input, NodeId, Protocol as _, Token,
     contract::replicated_log::{Event, Member, MemberChange, Membership, Request},

@@ -30,7 +30,7 @@ fn told(state: &State<Raft>, command: &[u8]) -> bool {
     })
 }
 
-/// Disks hold only what was proposed.
+/// Disks hold only proposed commands.
 fn only_proposals_are_appended(state: &State<Raft>) -> bool {
     let mut records = state.nodes().flat_map(|(_, node)| node.records());
     records.all(|record| match record {

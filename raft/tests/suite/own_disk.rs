@@ -1,6 +1,6 @@
 //! When a leader is woken for its own disk.
 
-use crate::bare::Group;
+use crate::cluster::Group;
 use consensus_core::{
     Algorithm as _, Effects, Index, Input, NodeId, Protocol as _, Time,
     contract::replicated_log::Request, log::Commands,
@@ -24,14 +24,14 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
         let propose = Request::Propose { token, commands };
         batch(&mut raft, Input::Request(propose));
         for peer in 0..answers {
-            assert!(!raft.needs_disk(), "{peer} of {voters} have answered");
+            assert!(!raft.needs_disk(), "{peer} of {voters} have responded");
             let (term, matched) = (1, Index(2));
             let message = Message::Appended { term, matched };
             let from = NodeId(2 + peer);
             let committed = batch(&mut raft, Input::Receive { from, message });
             assert_eq!(committed, Index(1));
         }
-        assert!(raft.needs_disk(), "{answers} of {voters} have answered");
+        assert!(raft.needs_disk(), "{answers} of {voters} have responded");
         let committed = batch(&mut raft, Input::Durable(last.next()));
         assert_eq!(committed, Index(2));
     }

@@ -40,7 +40,7 @@ fn a_candidate_that_hears_its_terms_leader_follows() {
 /// §3.5, log matching: a follower accepts an entry only if the preceding entry matches the
 /// leader's.
 #[test]
-fn a_gap_is_refused_and_filled() {
+fn a_gap_is_rejected_and_filled() {
     play(
         "nodes 3\nelect a\ndeliver all\npropose a X\npropose a Y\ndeliver a->b Append run: [3
          expect sent b->a Conflict\nexpect status b last: 1\ndeliver all\nexpect told Y at b",

@@ -1,6 +1,6 @@
 //! A node with a new disk, which replays memberships that refer to its earlier disk.
 
-use crate::bare::{Group, Node, NodeExt as _, config};
+use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Algorithm as _, DiskId, Epoch, Index, Input, NodeId, Protocol as _,
     admission::{OwnDisk, Standing},
@@ -117,7 +117,7 @@ fn a_new_disk_votes_once_its_log_has_its_admission() {
     }
 }
 
-/// No record says what is committed, as after most restarts of a follower.
+/// No record holds the commit index, as after most restarts of a follower.
 #[test]
 fn every_membership_but_the_last_counts_as_committed() {
     let roster = |length| {

@@ -1,6 +1,6 @@
 //! Reads in the same batch as a heartbeat.
 
-use crate::bare::{Node, NodeExt as _, config};
+use crate::cluster::{Node, NodeExt as _, config};
 use consensus_core::{
     Input, Token,
     contract::replicated_log::{Event, Request},
@@ -9,7 +9,7 @@ use raft::Timer;
 
 /// The read joins the heartbeat's round, which no other node exists to confirm.
 #[test]
-fn a_sole_voter_answers_a_read_that_comes_with_its_heartbeat() {
+fn a_sole_voter_serves_a_read_that_comes_with_its_heartbeat() {
     let mut node = Node::with(config(1, 1), []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     node.events.clear();

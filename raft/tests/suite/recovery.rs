@@ -1,6 +1,6 @@
 //! Recovery from a log whose oldest records were released.
 
-use crate::bare::{Node, NodeExt as _, config};
+use crate::cluster::{Node, NodeExt as _, config};
 use consensus_core::{
     Algorithm as _, Epoch, Index, Protocol as _,
     contract::replicated_log::{Manifest, SnapshotId},

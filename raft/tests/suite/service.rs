@@ -121,7 +121,7 @@ fn rf87_sessions_are_in_the_snapshot() {
     assert_eq!(restored, Ok(()));
     assert_eq!(two.service.applied(), Index(2));
     two.committed(first.clone());
-    assert_eq!(two.version(), 1, "an old duplicate was carried out again");
+    assert_eq!(two.version(), 1, "an old duplicate was executed again");
     one.call(2, put("second"));
     let second = one.proposed();
     two.committed(second);
@@ -133,7 +133,7 @@ fn rf87_sessions_are_in_the_snapshot() {
     assert_eq!(none.version(), 0);
 }
 
-/// RF-54: a node that may read waits until its state has what the read must see.
+/// RF-54: a node that may serve a read waits until it has applied the read index.
 #[test]
 fn rf54_a_read_waits_until_its_index_is_applied() {
     let limits = Limits {
@@ -187,7 +187,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
 /// A leader lost its entries, and leads again. Another node may still have them, and be elected before anything else is
 /// committed in their place.
 #[test]
-fn what_was_placed_under_an_older_term_may_still_be_carried_out() {
+fn a_command_appended_in_an_older_term_may_still_be_applied() {
     let mut node = Node::new(1, Limits::default());
     let call = node.call(0, Bytes::new());
     for term in [1, 3] {
@@ -230,12 +230,12 @@ fn a_deposed_leader_sends_clients_on_also_when_it_takes_no_more_calls() {
     let busy = node.call(1, put("more"));
     node.told(led(None, 2));
     let late = node.call(1, put("more"));
-    let refused = |refusal| Answer::Refused(refusal);
+    let rejected = |refusal| Answer::Refused(refusal);
     assert_eq!(
         node.out.answers,
         [
-            (busy, refused(Refusal::Busy)),
-            (late, refused(Refusal::NotLeader(None)))
+            (busy, rejected(Refusal::Busy)),
+            (late, rejected(Refusal::NotLeader(None)))
         ]
     );
 }
@@ -292,7 +292,7 @@ impl StateMachine for Stored {
 
 /// A client retries a call with an unknown outcome, and would otherwise do so forever.
 #[test]
-fn a_repeat_whose_result_was_lost_in_a_crash_is_refused_as_of_an_expired_session() {
+fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_session() {
     let mut node = Node::of(1, Stored, Limits::default());
     for sequence in [0, 1] {
         node.call(sequence, Bytes::new());
@@ -315,8 +315,8 @@ fn a_repeat_whose_result_was_lost_in_a_crash_is_refused_as_of_an_expired_session
     });
     let repeated = node.proposed();
     node.committed(repeated);
-    let refused = Answer::Refused(Refusal::SessionExpired);
-    assert_eq!(node.out.answers, [(repeat, refused)]);
+    let rejected = Answer::Refused(Refusal::SessionExpired);
+    assert_eq!(node.out.answers, [(repeat, rejected)]);
 }
 
 /// The state claims two entries, but this node proposes the first one itself, or reads at it.

@@ -43,7 +43,7 @@ fn three_hundred_seeds_keep_every_promise() {
 /// Checks that the drawn options take effect: memberships change, leadership is transferred,
 /// snapshots are taken and received, and reads are served.
 #[test]
-fn members_change_leaders_hand_over_and_reads_are_answered() {
+fn members_change_leaders_hand_over_and_reads_are_served() {
     let traced = Settings {
         trace: true,
         ..Settings::default()

@@ -1,7 +1,7 @@
 //! Which snapshot a leader offers to a follower that is far behind, and which log it keeps for it. Node 1 leads, and node 3
 //! has missed everything.
 
-use crate::bare::{Group, Node, NodeExt as _, config};
+use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Epoch, Index, Input, NodeId, Protocol as _,
     contract::replicated_log::{Event, Manifest, Request, SnapshotId},
@@ -106,7 +106,7 @@ fn a_snapshot_that_fails_twice_at_the_same_byte_gives_way_to_the_next() {
 
 /// The follower's disk hangs, but it still responds to heartbeats.
 #[test]
-fn a_transfer_that_stalls_and_fails_once_goes_on() {
+fn a_transfer_that_stalls_and_fails_once_resumes() {
     let (mut group, first) = offered();
     moved(&mut group, first.id, 100);
     commit(&mut group, 1);
@@ -131,7 +131,7 @@ fn one_outage_is_one_failure() {
 
 /// Its link or its machine is down, and the leader has taken the next snapshot.
 #[test]
-fn a_transfer_goes_on_after_an_outage_of_minutes() {
+fn a_transfer_resumes_after_an_outage_of_minutes() {
     let (mut group, first) = offered();
     moved(&mut group, first.id, 100);
     commit(&mut group, 1);

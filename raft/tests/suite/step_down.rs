@@ -1,4 +1,4 @@
-//! What a leader that has stepped down still does.
+//! The behaviour of a leader after it has stepped down.
 
 use consensus_core::{
     Algorithm, Input, NodeId,
@@ -15,7 +15,7 @@ fn leader(world: &World<Raft>, node: NodeId) -> Option<NodeId> {
 /// The former leader is still sending a snapshot, and cannot vote because its disk is full. The two
 /// others are a majority only with the snapshot's receiver.
 #[test]
-fn a_leader_that_has_stepped_down_holds_up_no_election_by_what_it_sends() {
+fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
     let laboratory = Laboratory::<Options> {
         settle: Duration::from_secs(2),
         ..Laboratory::default()

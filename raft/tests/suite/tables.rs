@@ -1,7 +1,7 @@
-//! Scenarios as tables: many inputs, several of them in one batch, what a disk holds. Numbered like the
+//! Table-driven scenarios: many inputs, batches of inputs, and disk contents. Numbered like the
 //! scenarios in `testdata`.
 
-use crate::bare::{Group, Node, NodeExt as _, config};
+use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{
     Boot, Epoch, Index, Input, Lsn, NodeId, Token,
     contract::replicated_log::{Event, Manifest, Membership, Reason, Request, SnapshotId},
@@ -202,11 +202,11 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
         assert_ne!(role, Role::Leader, "{message:?}");
         assert!(term >= 2, "{message:?}");
         assert!(!leader.events.iter().any(answered), "{message:?}");
-        let refused = leader.events.iter().any(|event| {
+        let rejected = leader.events.iter().any(|event| {
             let token = Some(Token(3));
             matches!(event, Event::Rejected { token: t, reason: Reason::NotLeader { .. } } if *t == token)
         });
-        assert!(refused, "{message:?}: {:?}", leader.events);
+        assert!(rejected, "{message:?}: {:?}", leader.events);
     }
 }
 
@@ -264,10 +264,10 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
         Node::with(config(id, 3), records)
     };
     let mut group = Group([(1, leader), (2, follower), (3, leader)].map(node).into());
-    let mut refusals = 0;
+    let mut rejections = 0;
     group.stand(1);
     group.settle(|from, message| {
-        refusals += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
+        rejections += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
     });
     let told = |node: &Node| -> Vec<(Index, Vec<u8>)> {
         let runs = node.events.iter().filter_map(|event| match event {
@@ -286,7 +286,7 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
     assert_eq!(one.len(), leader.len() + 1, "{leader:?} over {follower:?}");
     assert_eq!(one, two, "{leader:?} over {follower:?}");
     assert_eq!(one, three, "{leader:?} over {follower:?}");
-    refusals
+    rejections
 }
 
 /// The number of terms in either log. Each rejection rules out one of them.
@@ -307,9 +307,9 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
         (&[1, 1, 1, 4, 4, 4, 4], 1),
         (&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3], 1),
     ];
-    for (follower, refusals) in followers {
-        assert_eq!(repair(&leader, follower), refusals, "{follower:?}");
-        assert!(refusals <= distinct([&leader, follower]));
+    for (follower, rejections) in followers {
+        assert_eq!(repair(&leader, follower), rejections, "{follower:?}");
+        assert!(rejections <= distinct([&leader, follower]));
     }
 }
 
@@ -338,15 +338,15 @@ fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
             if newest.is_some_and(|newest| leader[..newest] != follower[..newest]) {
                 continue;
             }
-            let refusals = repair(&leader, &follower);
+            let rejections = repair(&leader, &follower);
             assert!(
-                refusals <= distinct([&leader, &follower]),
-                "{leader:?} over {follower:?}: {refusals}"
+                rejections <= distinct([&leader, &follower]),
+                "{leader:?} over {follower:?}: {rejections}"
             );
-            (pairs, most) = (pairs + 1, most.max(refusals));
+            (pairs, most) = (pairs + 1, most.max(rejections));
         }
     }
-    println!("{pairs} pairs, {most} refusals at most");
+    println!("{pairs} pairs, {most} rejections at most");
     assert!(pairs > 1_000, "{pairs}");
 }
 

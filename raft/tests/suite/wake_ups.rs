@@ -1,6 +1,6 @@
 //! The events for which a leader's application is woken.
 
-use crate::bare::Group;
+use crate::cluster::Group;
 use consensus_core::{
     Algorithm as _, Input, Token,
     contract::replicated_log::{Event, Request},

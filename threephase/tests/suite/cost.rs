@@ -1,5 +1,5 @@
-//! What a transaction costs, counted exactly in virtual time, against the figures of the textbook. A
-//! message to oneself is free and not counted.
+//! The cost of a transaction, counted exactly in virtual time, against the figures of the textbook.
+//! A message to oneself is free and not counted.
 
 use bytes::Bytes;
 use consensus_core::{

@@ -16,7 +16,7 @@ const T: Transaction = first(1);
 fn deliver(c: &mut Cluster, from: u16, to: u16, what: fn(&Message) -> bool) {
     let chosen = |(f, t, message): &(u16, u16, Message)| (*f, *t) == (from, to) && what(message);
     let place = c.network.iter().position(chosen);
-    let flight = c.network.remove(place.expect("it is under way"));
+    let flight = c.network.remove(place.expect("it is in flight"));
     c.network.insert(0, flight);
     c.deliver_to(to);
 }
@@ -51,7 +51,7 @@ fn reported_before_the_pre_commit(fault: Option<PlantedBug>) -> Cluster {
     c
 }
 
-/// What node 2 makes of the report, and node 3 of that.
+/// Node 2 handles the report, and node 3 the resulting message.
 fn elected_by_the_report(c: &mut Cluster) {
     deliver(c, 3, 2, |m| matches!(m, Message::Report { .. }));
     c.expire(2, Timer::Election(T));
@@ -68,9 +68,9 @@ fn th16_a_stale_report_divides_a_quorum() {
     elected_by_the_report(&mut c);
 }
 
-/// The same steps with the rule: the pre-commit is refused, and no node can commit.
+/// The same steps with the rule: the pre-commit is rejected, and no node can commit.
 #[test]
-fn th16_a_stored_election_refuses_what_would_divide_it() {
+fn th16_a_stored_election_rejects_a_conflicting_attempt() {
     let mut c = reported_before_the_pre_commit(None);
     deliver(&mut c, 3, 1, |m| matches!(m, Message::Refuse { .. }));
     assert_eq!(c.outcome(1, T), None);
@@ -104,7 +104,7 @@ fn th14_an_older_attempt_that_is_heeded_divides_a_quorum() {
 }
 
 #[test]
-fn th14_the_newest_attempt_goes_on_as_it_was() {
+fn th14_the_newest_attempt_continues_as_it_was() {
     let mut c = an_older_attempt_is_reported(None);
     deliver(&mut c, 3, 1, |m| matches!(m, Message::PreAbort { .. }));
     deliver(&mut c, 1, 3, |m| matches!(m, Message::Attempted { .. }));

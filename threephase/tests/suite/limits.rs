@@ -1,4 +1,4 @@
-//! Limits: what a participant keeps in memory, and timeouts as long as they can be.
+//! Limits: a participant's memory, and the longest possible timeouts.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -9,8 +9,8 @@ use consensus_core::{
 use std::time::Duration;
 use threephase::{Message, Options, ThreePhase, Timer};
 
-/// Node 3 does not confirm an outcome, so the others remember everything since. Node 2 refuses what it has no room for,
-/// and is sent the outcome of that too.
+/// Node 3 does not confirm an outcome, so the others retain all later transactions. Node 2 rejects
+/// a transaction that it has no room for, and is sent that outcome too.
 #[test]
 fn a_full_participant_does_not_grow() {
     let options = Options {
@@ -27,8 +27,8 @@ fn a_full_participant_does_not_grow() {
     }
     let node = NodeId(2);
     let reason = "busy".into();
-    let refused = AbortReason::VotedNo { node, reason };
-    assert_eq!(c.answer(20), Some((Outcome::Abort, refused)));
+    let rejected = AbortReason::VotedNo { node, reason };
+    assert_eq!(c.answer(20), Some((Outcome::Abort, rejected)));
     assert_eq!(c.node(2).protocol.status().parts, 4);
     assert_eq!(c.node(1).protocol.status().live, 1);
 }
@@ -88,7 +88,7 @@ fn a_coordinator_remembers_no_part_that_it_never_had() {
     assert_eq!(c.node(1).protocol.status().parts, 0);
 }
 
-/// A participant remembers how a transaction ended for as long as others may ask, and not what it did.
+/// A participant retains a transaction's outcome for as long as others may ask, but not its work.
 #[test]
 fn the_work_of_a_transaction_that_is_over_is_dropped() {
     for (refusing, outcome) in [(vec![], Outcome::Commit), (vec![3], Outcome::Abort)] {

@@ -1,4 +1,5 @@
-//! The tests of three-phase commit: one program, because what they share takes longest to compile.
+//! The three-phase commit tests. They are one program, because their shared code dominates the
+//! compile time.
 
 mod cost;
 mod divided;

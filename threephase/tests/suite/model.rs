@@ -67,8 +67,9 @@ fn classic_mode_has_one_outcome_while_nobody_is_silent() {
     found.assert_complete("classic", 100, &["aborted"]);
 }
 
-/// Inside them too, with what they are about: a node crashes at any point, its disk keeps any prefix, and
-/// timers fire when nothing else can happen; it comes back at any point of what follows.
+/// Inside them too, with the failures that they are about: a node crashes at any point, its disk
+/// keeps any prefix, and timers fire when nothing else can happen; it comes back at any later
+/// point.
 #[test]
 fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
     for (nodes, alarms) in [(2, 3), (3, 3)] {

@@ -161,7 +161,7 @@ fn a_resource_that_has_only_read_gets_no_outcome() {
                 0,
                 "it is not acknowledged"
             );
-            // What is asked is all that it hears of it.
+            // The inquiry is the only message that it receives about the transaction.
             for _ in 0..2 {
                 let mut events = c.node(3).events.iter();
                 let heard = events.find(|event| !matches!(event, Event::Prepare { .. }));
@@ -336,7 +336,7 @@ fn a_partition_blocks_the_minority_of_quorum_mode() {
 /// reports, and takes part in no older one. The old coordinator's pre-commit is rejected, so it
 /// cannot commit: TH-16.
 #[test]
-fn who_has_reported_refuses_older_attempts() {
+fn a_node_that_has_reported_rejects_older_attempts() {
     let mut c = cluster(4, Mode::Quorum);
     c.begin(1, &[2, 3, 4]);
     until_pre_commit(&mut c);
@@ -370,10 +370,10 @@ fn who_has_reported_refuses_older_attempts() {
             },
         );
     }
-    let refused = c.network.iter().filter(|(_, to, message)| {
+    let rejected = c.network.iter().filter(|(_, to, message)| {
         *to == 1 && matches!(message, Message::Refuse { elected, .. } if *elected == epoch)
     });
-    assert_eq!(refused.count(), 2);
+    assert_eq!(rejected.count(), 2);
     c.settle_without(&[2]);
     campaign(&mut c, 3, &[2]);
     assert_eq!(outcomes(&mut c, &[3, 4]), [Some(Outcome::Abort)].into());
@@ -419,8 +419,9 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
     assert_eq!(decided, both.into(), "the same every time");
 }
 
-/// The second half: of what a quorum reports, the newest attempt counts, as the newest acceptance does in
-/// Paxos [Lamport01 §2.2]. A pre-abort of round 2 beats the pre-commit of round 1 beside it.
+/// The second half: among a quorum's reports, the newest attempt counts, as the newest acceptance
+/// does in Paxos [Lamport01 §2.2]. A pre-abort of round 2 beats the pre-commit of round 1 beside
+/// it.
 #[test]
 fn the_newest_attempt_in_a_quorum_counts() {
     let mut c = cluster(4, Mode::Quorum);
@@ -493,7 +494,7 @@ fn a_commit_that_is_prepared_again_is_committed_again() {
 /// Outcomes that a checkpoint covers are not sent to the resource again; the others are, in order.
 /// The same holds for a rewritten log.
 #[test]
-fn a_resource_is_rebuilt_from_its_checkpoint_and_what_came_after() {
+fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes() {
     for mode in MODES {
         let mut c = cluster(2, mode);
         for token in 1..=4 {

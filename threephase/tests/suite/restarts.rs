@@ -1,5 +1,6 @@
-//! Restarts of a participant: what its resource is told again, and what the coordinator hears before the resource has
-//! answered. An operator may have committed in a database what is to be aborted.
+//! Restarts of a participant: which outcomes its resource receives again, and which messages reach
+//! the coordinator before the resource has responded. An operator may have committed a transaction
+//! in the database that is to be aborted.
 
 use consensus_core::{
     Algorithm as _, Boot, Effects, Input, Lsn, Members, NodeId, Protocol as _, Time, Token,
@@ -15,7 +16,8 @@ type Cluster = manual_cluster::Cluster<ThreePhase>;
 /// The transaction of these stories.
 const T: Transaction = first(1);
 
-/// The resource of node 2 is told of the abort, and the coordinator remembers it until that resource has answered.
+/// The resource of node 2 is told of the abort, and the coordinator remembers it until that
+/// resource has responded.
 #[track_caller]
 fn is_acknowledged_when_the_resource_has_answered(c: &mut Cluster) {
     c.expire(1, Timer::Coordinator(T));
@@ -28,7 +30,7 @@ fn is_acknowledged_when_the_resource_has_answered(c: &mut Cluster) {
     assert_eq!(c.node(1).protocol.status().live, 0);
 }
 
-/// The log says that it was aborted, and not that the resource has carried that out.
+/// The log records the abort, but not that the resource has applied it.
 #[test]
 fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_it_out() {
     for is_rewritten in [false, true] {
@@ -50,7 +52,7 @@ fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_
 
 /// The node was killed when its database had prepared the work, and before its own log had the vote.
 #[test]
-fn an_abort_of_what_the_log_does_not_know_is_not_acknowledged_before_the_resource_has_answered() {
+fn an_abort_of_an_unlogged_transaction_is_not_acknowledged_before_the_resource_responds() {
     let mut c = Cluster::new(3, &Options::default());
     (c.slow, c.silent) = (vec![2], vec![2]);
     c.begin(1, &[2, 3]);
@@ -61,9 +63,9 @@ fn an_abort_of_what_the_log_does_not_know_is_not_acknowledged_before_the_resourc
     is_acknowledged_when_the_resource_has_answered(&mut c);
 }
 
-/// What is over everywhere is neither remembered nor told again.
+/// A transaction that has finished everywhere is neither retained nor delivered again.
 #[test]
-fn an_abort_that_all_have_carried_out_is_not_told_again() {
+fn an_abort_that_all_have_applied_is_not_delivered_again() {
     let mut c = Cluster::new(3, &Options::default());
     c.refusing = vec![3];
     c.begin(1, &[2, 3]);
@@ -104,9 +106,9 @@ fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
     }
 }
 
-/// Nothing is in doubt then, and later the coordinator refuses all new transactions.
+/// Nothing is in doubt then, and later the coordinator rejects all new transactions.
 #[test]
-fn an_outcome_that_a_resource_does_not_carry_out_is_reported_by_its_coordinator() {
+fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator() {
     let mut c = Cluster::new(3, &Options::default());
     c.slow = vec![3];
     c.begin(1, &[2, 3]);
@@ -159,7 +161,8 @@ fn the_only_participant_waits_for_its_coordinator() {
     assert_eq!(in_doubt, [(T, vec![NodeId(1)])]);
 }
 
-/// A participant begins none, and does not know what became of one: its coordinator may have committed it, and be down.
+/// A participant begins no transactions, and cannot report the outcome of one: its coordinator may
+/// have committed it, and be down.
 #[test]
 fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     let mut c = Cluster::new(3, &Options::default());
@@ -167,7 +170,7 @@ fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     c.deliver_to(2);
     let (token, transaction) = (Token(2), T);
     let work = vec![(NodeId(3), "it".into())];
-    let refused = Event::Rejected {
+    let rejected = Event::Rejected {
         token,
         reason: Reason::NotCoordinator {
             hint: Some(NodeId(1)),
@@ -179,13 +182,13 @@ fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     ] {
         c.node(2).events.clear();
         c.ask(2, request);
-        assert!(c.node(2).events.contains(&refused));
+        assert!(c.node(2).events.contains(&rejected));
     }
 }
 
 /// A coordinator with a part in the work has restarted, and the others may commit yet.
 #[test]
-fn a_restarted_coordinator_answers_when_the_participants_have_decided() {
+fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
     let mut c = Cluster::new(3, &Options::default());
     c.begin(1, &[1, 2, 3]);
     // Their votes arrive, and the pre-commits; the acknowledgements are lost.
@@ -270,6 +273,6 @@ fn sites_that_were_divided_notice_it_when_they_settle() {
     c.settle();
     c.expire(2, Timer::Participant(T));
     c.settle();
-    let refused = c.node(3).protocol.status().refused;
-    assert_eq!(refused.reversed_outcomes, 1);
+    let rejected = c.node(3).protocol.status().refused;
+    assert_eq!(rejected.reversed_outcomes, 1);
 }

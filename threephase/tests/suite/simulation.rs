@@ -71,7 +71,7 @@ fn partitions_divide_classic_mode_as_expected() {
 }
 
 /// In quorum mode a bound shorter than any message delay is only a hint: each elected node waits
-/// longer, and finishes what its predecessors left.
+/// longer, and finishes its predecessors' attempts.
 #[test]
 fn quorum_mode_ends_although_its_bound_is_too_short() {
     let settings = Settings {
@@ -130,9 +130,10 @@ mod planted {
             | PlantedBug::UnloggedPreCommit
             | PlantedBug::SilenceIsConsent
             | PlantedBug::ReportsBeforeElected => (20, Mode::Quorum),
-            // They need failures one after the other, each in the right moment: 1,500 seeds did not hit
-            // them. `tests/suite/model.rs` finds the first in every order of steps, `tests/suite/divided.rs` shows what
-            // comes of the second, and `tests/suite/scenarios.rs` shows both.
+            // They need failures one after the other, each in the right moment: 1,500 seeds did not
+            // hit them. `tests/suite/model.rs` finds the first in every order of steps,
+            // `tests/suite/divided.rs` shows the consequence of the second, and
+            // `tests/suite/scenarios.rs` shows both.
             PlantedBug::RecoveredDecides => (0, Mode::Classic),
             PlantedBug::IgnoresAttempts => (0, Mode::Quorum),
         }

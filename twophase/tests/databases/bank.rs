@@ -27,7 +27,7 @@ pub(crate) trait Database {
     fn spawn(&self) -> Running;
     /// Whether it accepts connections.
     async fn serves(&self) -> bool;
-    /// The first column of what a query gives.
+    /// The first column of a query's result.
     async fn query(&self, sql: &str) -> Vec<String>;
     /// How many transactions it holds prepared, of all clients.
     async fn prepared(&self) -> usize;
@@ -75,7 +75,7 @@ pub(crate) enum Victim {
 pub(crate) struct Paid {
     /// How often it was asked for.
     pub(crate) tries: u32,
-    /// By which transaction, unless that answer was lost.
+    /// The transaction that paid, unless that response was lost.
     pub(crate) by: Option<String>,
 }
 
@@ -170,7 +170,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         revived
     }
 
-    /// Asks until there is an answer that is certain.
+    /// Retries until the outcome is known.
     pub(crate) fn payer(&self, name: &str, amount: i64) -> impl FnOnce() -> Paid + Send + 'static {
         let mut command = self.nodes.command(&["pay", name, &amount.to_string()]);
         move || {
@@ -211,19 +211,20 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         assert_eq!(is_paid, *payments);
     }
 
-    /// A second payment under the name of an earlier one is not taken for a repeat of that. What fails for another
-    /// reason is not called unpaid: an attempt whose answer was lost may have paid.
-    pub(crate) async fn refuses_another_amount(mut self) {
+    /// A second payment with the name of an earlier one is not treated as a retry. A payment that
+    /// fails for another reason is not reported as unpaid, because an attempt whose response was
+    /// lost may have paid.
+    pub(crate) async fn rejects_another_amount(mut self) {
         let paying = tokio::task::spawn_blocking(self.payer("rent", 250));
         paying.await.unwrap();
         assert_eq!(
             self.nodes.ask(&["pay", "rent", "250"]),
             Ok("paid before".into())
         );
-        let refused = self.nodes.ask(&["pay", "rent", "300"]).unwrap_err();
-        assert!(refused.contains("not paid: another amount"), "{refused}");
-        let refused = self.nodes.ask(&["pay", "yacht", "1000000"]).unwrap_err();
-        assert!(refused.contains("not paid: the account"), "{refused}");
+        let rejected = self.nodes.ask(&["pay", "rent", "300"]).unwrap_err();
+        assert!(rejected.contains("not paid: another amount"), "{rejected}");
+        let rejected = self.nodes.ask(&["pay", "yacht", "1000000"]).unwrap_err();
+        assert!(rejected.contains("not paid: the account"), "{rejected}");
         self.kill(Victim::Server(IS_PAID));
         let unsure = self.nodes.ask(&["pay", "food", "10"]).unwrap_err();
         assert!(!unsure.contains("not paid"), "{unsure}");
@@ -258,7 +259,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             let paying = tokio::task::spawn_blocking(self.payer(&name, 10));
             payments.insert(name, 10);
             let mut revived = 0;
-            // Some steps come after the payer has its answer.
+            // Some steps come after the payer has its response.
             until(&format!("{node} has {step}"), async || {
                 revived += self.revive().await;
                 (paying.is_finished() && revived > 0).then_some(())

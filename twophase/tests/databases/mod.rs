@@ -1,7 +1,7 @@
 //! Support for the tests of every database: servers of their own, a participant without a protocol,
 //! and payments while processes and servers are killed.
 
-// Each of the test programs uses what its databases need.
+// Each test program uses only the helpers that its databases need.
 #![allow(dead_code, unused_imports)]
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -36,7 +36,7 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
     answered.unwrap_or_else(|_| panic!("waited in vain until {what}"))
 }
 
-/// Reports a skipped test past the harness, which captures what a test prints.
+/// Reports a skipped test past the harness, which captures a test's output.
 pub(crate) fn skip(test: &str, why: &str) {
     let line = format!("test {test} is skipped: {why}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();

@@ -21,7 +21,7 @@ impl Wake for Bell {
 
 pub(crate) struct Participant<R> {
     pub(crate) resource: R,
-    /// What proves its last yes.
+    /// The proof of its last yes vote.
     pub(crate) redo: Bytes,
     bell: Arc<Bell>,
     said: Vec<Request>,
@@ -71,7 +71,7 @@ impl<R: Resource> Participant<R> {
         self.said.remove(0)
     }
 
-    /// What it has to remember, when it says so by itself.
+    /// The state that it has asked to have stored, if any.
     pub(crate) async fn news(&mut self) -> Bytes {
         let heard = tokio::time::timeout(TIMEOUT, async {
             loop {
@@ -94,7 +94,7 @@ impl<R: Resource> Participant<R> {
     pub(crate) async fn done(&mut self, transaction: Transaction) -> Kept {
         loop {
             match self.hear().await {
-                // It has looked at what is prepared.
+                // It has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Done {
                     transaction: done,
@@ -118,7 +118,7 @@ impl<R: Resource> Participant<R> {
         self.resource.tell(Event::Prepare { transaction, work });
         loop {
             match self.hear().await {
-                // It has looked at what is prepared.
+                // It has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Vote { vote, .. } => return vote,
                 other => panic!("{other:?}"),

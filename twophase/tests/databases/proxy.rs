@@ -21,15 +21,17 @@ use tokio::{
 pub(crate) enum Fault {
     /// Everything passes.
     None,
-    /// The server's process is killed once it has prepared, and before the participant receives the answer.
+    /// The server's process is killed once it has prepared, and before the participant receives the
+    /// response.
     Kills(u32),
     /// The connection is lost before the server receives the preparation.
     LosesQuestion,
-    /// The connection is lost before the participant receives the answer.
+    /// The connection is lost before the participant receives the response.
     LosesAnswer,
-    /// The participant receives the answer, and nothing after it. The connection does not end: the server has lost power.
+    /// The participant receives the response, and nothing after it. The connection does not end:
+    /// the server has lost power.
     Stalls,
-    /// The proxy sends the server these bytes right after it, and drops the answer to them.
+    /// The proxy sends the server these bytes right after it, and drops the response to them.
     Adds(&'static [u8]),
     /// None: the server's warnings arrive as a German PostgreSQL server words them.
     Translates,

@@ -28,16 +28,16 @@ async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
 /// While an idle connection is tested, others that need one take the next. If they opened others, each burst of payments would
 /// leave some more, up to the server's limit.
 pub(crate) async fn payments_use_the_connections_of_those_before() {
-    const AT_ONCE: u64 = 8;
+    const CONCURRENT: u64 = 8;
     let server = server().await;
     let mut settings = settings(server.opts());
     settings.connections = 8;
-    // It would list what is prepared.
+    // It would list the prepared transactions.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);
     for round in 0..5 {
-        let sequences = round * AT_ONCE..(round + 1) * AT_ONCE;
+        let sequences = round * CONCURRENT..(round + 1) * CONCURRENT;
         prepare(&mut participant, sequences.clone()).await;
         for sequence in sequences.clone() {
             participant.resource.tell(commit(sequence));
@@ -75,8 +75,8 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     // From now on its connections are idle.
     assert!(participant.is_silent().await);
     stall.send(()).unwrap();
-    let refused = words(participant.prepare(5, &insert(5)).await);
-    assert!(refused.contains("does not answer"), "{refused}");
+    let rejected = words(participant.prepare(5, &insert(5)).await);
+    assert!(rejected.contains("does not answer"), "{rejected}");
     assert_eq!(participant.prepare(6, &insert(6)).await, YES);
     for sequence in [4, 6] {
         participant.end(commit(sequence)).await;

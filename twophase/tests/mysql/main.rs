@@ -78,13 +78,13 @@ macro_rules! payments {
 
 payments! {
     a_payment_commits_over_tls,
-    another_amount_under_the_same_name_is_refused,
+    another_amount_under_the_same_name_is_rejected,
     a_payment_survives_kill_9_at_every_step,
     payments_are_conserved_when_each_tenth_kills_somebody,
 }
 
 tests! {
-    starts::an_unsafe_server_is_refused_by_its_setting,
+    starts::an_unsafe_server_is_rejected_by_its_setting,
     starts::a_table_without_transactions_stops_new_work,
     starts::a_table_that_is_being_made_delays_no_work,
     starts::a_role_is_told_what_it_lacks,
@@ -99,7 +99,7 @@ tests! {
     starts::two_participants_share_a_database,
     starts::a_participant_touches_nothing_while_another_has_its_name,
     votes::settings_of_the_address_hold_for_every_transaction,
-    votes::a_lost_answer_to_prepare_is_looked_up,
+    votes::a_lost_response_to_prepare_is_looked_up,
     connections::payments_use_the_connections_of_those_before,
     connections::one_silent_connection_stands_for_all_idle_ones,
     outcomes::a_commit_without_its_row_is_not_done,

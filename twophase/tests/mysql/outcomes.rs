@@ -1,4 +1,4 @@
-//! An outcome counts when the database has confirmed it, and what it does not confirm is listed.
+//! An outcome counts once the database has confirmed it. Unconfirmed outcomes are listed.
 
 use crate::{
     databases::{
@@ -41,7 +41,8 @@ async fn unsettled(participant: &Participant) -> Unsettled {
     .await
 }
 
-/// After such a reset MariaDB answers `XA COMMIT` with success, and commits nothing before its next start.
+/// After such a reset MariaDB reports success for `XA COMMIT`, and commits nothing before its next
+/// start.
 pub(crate) async fn a_commit_without_its_row_is_not_done() {
     let mut server = server().await;
     // COM_RESET_CONNECTION, with its length: as poolers send it between two clients.
@@ -113,8 +114,8 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     for sequence in [1, 2] {
         participant.resource.tell(commit(sequence));
     }
-    let refused = words(participant.prepare(3, &insert(3)).await);
-    assert!(refused.contains("read_only = ON"), "{refused}");
+    let rejected = words(participant.prepare(3, &insert(3)).await);
+    assert!(rejected.contains("read_only = ON"), "{rejected}");
     server.run("SET GLOBAL read_only = 0").await;
     let mut done = 0;
     while done < 2 {
@@ -166,8 +167,8 @@ async fn switch_over(old: &Server, new: &Server, link: &Path) {
     symlink(new.socket(), link).unwrap();
 }
 
-/// A connection that has just answered is not asked again whether it leads to the primary, and an administrator's role could
-/// still write to the old one.
+/// A connection that has just responded is not asked again whether it leads to the primary, and an
+/// administrator's role could still write to the old one.
 pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     let (old, new, link, opts) = switchable().await;
     // As replication would have it.
@@ -368,7 +369,7 @@ pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
-    // As long as it runs, its connections hold what they have prepared.
+    // As long as it runs, its connections hold their prepared transactions.
     drop(participant);
     let mut operator = server.connection().await;
     let listed: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
@@ -385,7 +386,8 @@ pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
     }
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found().await, []);
-    // What the protocol sends after a restart for everything that it has voted for.
+    // The events that the protocol delivers after a restart, for every transaction that it voted
+    // for.
     for transaction in [t(1), t(2)] {
         let redo = Bytes::from_static(b"row");
         participant
@@ -435,7 +437,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_promise() {
         .restart_with(&["--log-bin=log", "--sync-binlog=1"])
         .await;
     let mut settings = settings(server.opts());
-    // What is open is known here: nothing has to be found.
+    // The open transactions are known here, so no search is needed.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);

@@ -174,7 +174,7 @@ impl Server {
         connection.disconnect().await.unwrap();
     }
 
-    /// Lets a role list what is prepared, for which MySQL has a right of its own.
+    /// Lets a role list prepared transactions, which is a separate privilege in MySQL.
     pub(crate) async fn let_recover(&self, role: &str) {
         if is_mysql() {
             let grant = format!("GRANT XA_RECOVER_ADMIN ON *.* TO {role}@localhost");

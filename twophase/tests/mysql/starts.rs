@@ -1,4 +1,5 @@
-//! What a participant finds when it starts: the server's settings, its rights, what is prepared.
+//! A participant's checks at startup: the server's settings, its privileges, and prepared
+//! transactions.
 
 use crate::{
     databases::{bank::Database as _, until},
@@ -10,8 +11,8 @@ use mysql_async::{Opts, prelude::Queryable as _};
 use std::time::Duration;
 use twophase::mysql::{Mysql, MysqlError};
 
-/// A server that could lose what it has promised is refused, with the setting and its value.
-pub(crate) async fn an_unsafe_server_is_refused_by_its_setting() {
+/// A server that could lose prepared transactions is rejected, with the setting and its value.
+pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
     let mut server = server().await;
     for (options, setting) in [
         (
@@ -21,8 +22,8 @@ pub(crate) async fn an_unsafe_server_is_refused_by_its_setting() {
         (&["--log-bin=log", "--sync-binlog=0"], "sync_binlog = 0"),
     ] {
         server.restart_with(options).await;
-        let refused = Mysql::start(settings(server.opts()), Script).await;
-        let words = refused.map(drop).unwrap_err().to_string();
+        let rejected = Mysql::start(settings(server.opts()), Script).await;
+        let words = rejected.map(drop).unwrap_err().to_string();
         assert!(words.contains(setting), "{words}");
     }
     server
@@ -31,10 +32,10 @@ pub(crate) async fn an_unsafe_server_is_refused_by_its_setting() {
     server
         .run("CREATE TABLE bank.log (id int) ENGINE = MyISAM")
         .await;
-    let refused = Mysql::start(settings(server.opts()), Script).await;
-    let refused = refused.map(drop).unwrap_err();
-    let named = matches!(&refused, MysqlError::NotTransactional(tables) if tables == "log");
-    assert!(named, "{refused}");
+    let rejected = Mysql::start(settings(server.opts()), Script).await;
+    let rejected = rejected.map(drop).unwrap_err();
+    let named = matches!(&rejected, MysqlError::NotTransactional(tables) if tables == "log");
+    assert!(named, "{rejected}");
     server.run("ALTER TABLE bank.log ENGINE = InnoDB").await;
     assert_eq!(Participant::start(server.opts()).await.found().await, []);
 }
@@ -54,7 +55,7 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
     let make = format!("CREATE TABLE bank.log (id int) ENGINE = MyISAM {versions}");
     server.run(&make).await;
     let mut sequence = 1;
-    let refused = until("new work is refused", async || {
+    let rejected = until("new work is rejected", async || {
         sequence += 1;
         let vote = participant.prepare(sequence, &insert(sequence)).await;
         match vote == YES {
@@ -65,15 +66,15 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
             false => Some(words(vote)),
         }
     });
-    let refused = refused.await;
-    assert!(refused.contains("engine has none: log"), "{refused}");
-    // What is prepared is not kept waiting, not even by a restart.
+    let rejected = rejected.await;
+    assert!(rejected.contains("engine has none: log"), "{rejected}");
+    // A prepared transaction is not kept waiting, not even by a restart.
     drop(participant);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, [t(1)]);
     sequence += 1;
-    let refused = words(participant.prepare(sequence, &insert(sequence)).await);
-    assert!(refused.contains("engine has none: log"), "{refused}");
+    let rejected = words(participant.prepare(sequence, &insert(sequence)).await);
+    assert!(rejected.contains("engine has none: log"), "{rejected}");
     participant.end(commit(1)).await;
     server.run("DROP TABLE bank.log").await;
     until("there is new work", async || {
@@ -115,14 +116,14 @@ pub(crate) async fn a_role_is_told_what_it_lacks() {
     server.run(rights).await;
     let clerk = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
     if is_mysql() {
-        let refused = Mysql::start(settings(clerk.clone()), Script).await;
-        let refused = refused.map(drop).unwrap_err().to_string();
-        assert!(refused.contains("GRANT XA_RECOVER_ADMIN"), "{refused}");
+        let rejected = Mysql::start(settings(clerk.clone()), Script).await;
+        let rejected = rejected.map(drop).unwrap_err().to_string();
+        assert!(rejected.contains("GRANT XA_RECOVER_ADMIN"), "{rejected}");
     }
     server.let_recover("clerk").await;
-    let refused = Mysql::start(settings(clerk.clone()), Script).await;
-    let Err(MysqlError::NoMarkers { why, make }) = refused else {
-        panic!("{refused:?}");
+    let rejected = Mysql::start(settings(clerk.clone()), Script).await;
+    let Err(MysqlError::NoMarkers { why, make }) = rejected else {
+        panic!("{rejected:?}");
     };
     assert!(why.starts_with("1142 (42000): "), "{why}");
     let mut administrator = server.connection().await;
@@ -134,10 +135,10 @@ pub(crate) async fn a_role_is_told_what_it_lacks() {
     participant.end(commit(1)).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
     let nowhere = Opts::from_url(&server.url_as("root", "")).unwrap();
-    let refused = Mysql::start(settings(nowhere), Script).await;
+    let rejected = Mysql::start(settings(nowhere), Script).await;
     assert!(
-        matches!(refused, Err(MysqlError::NoDatabase)),
-        "{refused:?}"
+        matches!(rejected, Err(MysqlError::NoDatabase)),
+        "{rejected:?}"
     );
 }
 
@@ -214,8 +215,8 @@ pub(crate) async fn two_participants_share_a_database() {
     );
 }
 
-/// One node, and two processes: the second does not end what the first has prepared, as long as the first is
-/// there.
+/// Two processes of one node: the second does not end the first one's prepared transactions while
+/// the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let server = server().await;
     let mut one = Participant::start(server.opts()).await;
@@ -224,8 +225,8 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let mut two = Participant::start_with(settings).await;
     assert_eq!((one.found().await, two.found().await), (vec![], vec![]));
     assert_eq!(one.prepare(1, &insert(1)).await, YES);
-    let refused = words(two.prepare(2, &insert(2)).await);
-    assert!(refused.contains("node 2 of this cluster"), "{refused}");
+    let rejected = words(two.prepare(2, &insert(2)).await);
+    assert!(rejected.contains("node 2 of this cluster"), "{rejected}");
     assert!(two.is_silent().await);
     // As after a restart: now it is this one's.
     drop(one);

@@ -20,8 +20,8 @@ pub(crate) async fn a_payment_commits_over_tls() {
     bank.audit(&[("rent".to_owned(), 250)].into()).await;
 }
 
-pub(crate) async fn another_amount_under_the_same_name_is_refused() {
-    bank().await.refuses_another_amount().await;
+pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
+    bank().await.rejects_another_amount().await;
 }
 
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {

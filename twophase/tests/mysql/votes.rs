@@ -1,4 +1,4 @@
-//! Votes on work, however it ends, and what the work leaves behind.
+//! Votes on work, however it ends, and the state that the work leaves behind.
 
 use crate::{
     databases::{bank::Database as _, proxy::Fault},
@@ -13,7 +13,7 @@ use mysql_async::{OptsBuilder, prelude::Queryable as _};
 use std::time::Duration;
 use twophase::mysql::Isolation;
 
-/// Every way in which work can end, and what is voted for it.
+/// Every way in which work can end, and the resulting vote.
 pub(crate) async fn work_is_voted_as_it_ends() {
     let server = server().await;
     let mut participant = Participant::start(server.opts()).await;
@@ -39,10 +39,10 @@ pub(crate) async fn work_is_voted_as_it_ends() {
     );
     for implicit in ["COMMIT", "CREATE TABLE s (id int)", "TRUNCATE t", "BEGIN"] {
         let work = format!("{}; {implicit}", insert(5));
-        let refused = words(participant.prepare(5, &work).await);
+        let rejected = words(participant.prepare(5, &work).await);
         assert!(
-            refused.starts_with("1399 (XAE07): "),
-            "{implicit}: {refused}"
+            rejected.starts_with("1399 (XAE07): "),
+            "{implicit}: {rejected}"
         );
     }
     assert_eq!(
@@ -71,7 +71,7 @@ pub(crate) async fn work_leaves_nothing_behind() {
     assert_eq!(participant.found().await, []);
     let leaves = "SET SESSION sql_mode = '', SESSION innodb_lock_wait_timeout = 50; \
                   SELECT GET_LOCK('l', 0); SET @left = 1; USE other";
-    // MySQL refuses temporary tables in such a transaction.
+    // MySQL rejects temporary tables in such a transaction.
     let leaves = match is_mysql() {
         true => leaves.into(),
         false => format!("{leaves}; CREATE TEMPORARY TABLE bank.t (id int, value int)"),
@@ -182,8 +182,8 @@ pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
     assert_eq!(server.query("SELECT zone FROM zone").await, ["+05:00"; 9]);
 }
 
-/// A connection lost during `XA PREPARE` is no vote: what the database holds is.
-pub(crate) async fn a_lost_answer_to_prepare_is_looked_up() {
+/// A connection lost during `XA PREPARE` is not a vote: the database's state decides.
+pub(crate) async fn a_lost_response_to_prepare_is_looked_up() {
     let server = server().await;
     for passes in [true, false] {
         let fault = if passes {
@@ -265,9 +265,9 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
         other.query_drop("ROLLBACK").await.unwrap();
     };
     let (vote, ()) = tokio::join!(participant.prepare(1, &work), meets);
-    let refused = words(vote);
-    let is_expected = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| refused.contains(code));
-    assert!(is_expected.contains(&true), "{refused}");
+    let rejected = words(vote);
+    let is_expected = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| rejected.contains(code));
+    assert!(is_expected.contains(&true), "{rejected}");
     assert_eq!(server.query("SELECT id FROM t").await, ["1", "2"]);
     let marked = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
     assert_eq!(server.number(marked).await, 0);

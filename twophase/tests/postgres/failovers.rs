@@ -1,8 +1,8 @@
 //! Payments between two databases with a standby each, while nodes and servers are killed and standbys
 //! take over.
 //!
-//! The first has a synchronous standby, and loses nothing. That of the second is asynchronous: what it
-//! lacked when it took over is missing there, and its participant lists exactly that.
+//! The first has a synchronous standby, and loses nothing. That of the second is asynchronous: the
+//! commits that it lacked when it took over are lost, and its participant lists exactly those.
 
 use crate::{
     databases::{
@@ -63,7 +63,7 @@ impl Pair {
     /// The primary is lost with its disk.
     async fn fail_over(&mut self) {
         if !self.is_synchronous {
-            // It lags by what is paid in this time.
+            // It lags by the payments made in this time.
             self.standby.kill();
             sleep(Duration::from_millis(300)).await;
         }
@@ -131,8 +131,8 @@ impl Bank<Pair, Pair> {
         name
     }
 
-    /// The transactions that a participant is in doubt about: only an operator can end what waits for no
-    /// node.
+    /// The transactions that a participant is in doubt about. Only an operator can end one that
+    /// waits for no node.
     fn in_doubt(&self, node: NodeId) -> BTreeSet<String> {
         let listed = self.nodes.ask(&["in-doubt", &node.to_string()]);
         let listed = listed.unwrap_or_else(|why| panic!("{why}"));
@@ -148,7 +148,7 @@ fn config_of(sockets: [&Path; 2]) -> Config {
     config.parse().unwrap()
 }
 
-/// The address names the standby first: it answers, and can do nothing before it is promoted.
+/// The address names the standby first: it responds, and can do nothing before it is promoted.
 pub(crate) async fn of_several_servers_the_primary_is_used() {
     for wanted in [TargetSessionAttrs::Any, TargetSessionAttrs::ReadWrite] {
         let mut pair = Pair::start(true).await;
@@ -180,7 +180,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
     }
 }
 
-/// All clients of a server that was restarted connect at once.
+/// All clients of a restarted server connect concurrently.
 pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
     let pair = Pair::start(false).await;
     pair.query("CREATE TABLE t (id int)").await;
@@ -247,7 +247,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     let state = participant.resource.checkpoint();
     drop(participant);
 
-    // While the new one is restarted, nothing is concluded from what the old one lacks.
+    // While the new one restarts, nothing is concluded from transactions that the old one lacks.
     new.kill();
     let mut participant = Participant::start_with(settings).await;
     participant.found().await;
@@ -259,8 +259,8 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
         (is_listed || failure.contains("replaced by another")).then_some(())
     })
     .await;
-    let refused = words(participant.prepare(4, INSERT).await);
-    assert!(refused.contains("replaced by another"), "{refused}");
+    let rejected = words(participant.prepare(4, INSERT).await);
+    assert!(rejected.contains("replaced by another"), "{rejected}");
     assert_eq!(watch.unsettled(), []);
     new.restart().await;
     assert_eq!(participant.prepare(4, INSERT).await, YES);
@@ -341,7 +341,8 @@ async fn one_of_two_is_silent(room: u32) {
     assert_eq!(participant.prepare(1, work).await, YES);
 }
 
-/// Settings for a server, and what takes its machine's power: another has taken its place at once.
+/// Settings for a server, and the event that cuts its machine's power. Another server replaces it
+/// immediately.
 fn until_stalled(server: &Server) -> (watch::Sender<()>, Settings) {
     let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
@@ -358,7 +359,7 @@ pub(crate) async fn a_commit_counts_as_soon_as_it_is_answered() {
     let there = server.socket().join(name);
     proxy::start(&dir.join(name), there, "COMMIT PREPARED", Fault::Stalls);
     let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
-    // Whatever waits for another answer waits for longer than this test does.
+    // Any wait for a further response lasts longer than this test.
     settings.statement_timeout = TIMEOUT * 10;
     let mut participant = Participant::start_with(settings).await;
     participant.found().await;
@@ -411,8 +412,8 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
         assert!(is_yes, "{heard:?}");
     }
     stall.send(()).unwrap();
-    let refused = words(participant.prepare(4, INSERT).await);
-    assert!(refused.contains("does not answer"), "{refused}");
+    let rejected = words(participant.prepare(4, INSERT).await);
+    assert!(rejected.contains("does not answer"), "{rejected}");
     assert_eq!(participant.prepare(5, INSERT).await, YES);
 }
 

@@ -1,4 +1,4 @@
-//! What is listed for an operator stays listed until it is settled, and nothing else is.
+//! A transaction stays listed for the operator until it is settled, and no other is listed.
 
 use crate::{
     databases::{bank::Database as _, until},
@@ -26,7 +26,7 @@ fn listed(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
     listed.collect()
 }
 
-/// Waits for a survey that has begun after this call: it finds what is prepared here.
+/// Waits for a survey that began after this call, which finds the transactions prepared so far.
 async fn survey(server: &Server, participant: &mut Participant, sequence: u64) {
     let name = format!("{:032x}:1:1:{sequence}", 7);
     let prepare =
@@ -149,7 +149,7 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let (transaction, redo) = (t(last + 1), participant.redo.clone());
     let again = Event::Commit { transaction, redo };
     participant.end(again.clone()).await;
-    // All rows that are not needed any more are deleted at once.
+    // All obsolete rows are deleted immediately.
     let unneeded = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
     until("rows are deleted", async || {
         (server.number(unneeded).await == 0).then_some(())
@@ -167,8 +167,8 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     assert_eq!(listed(&participant), []);
 }
 
-/// Where no row proves a commit, a server that has taken over is asked for nothing that it has confirmed itself, and what is
-/// settled stays so.
+/// Where no row proves a commit, a server that has taken over is not asked about commits that it
+/// confirmed itself, and settled transactions stay settled.
 pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     let mut server = server_with_role().await;
     let mut unhurried = settings(&server, "app");
@@ -235,7 +235,8 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     participant.news().await;
 }
 
-/// An operator has committed what its coordinator aborts. The participant's log does not repeat an abort.
+/// An operator has committed a transaction that its coordinator aborts. The participant's log does
+/// not repeat an abort.
 pub(crate) async fn what_was_committed_by_hand_is_listed_after_a_restart() {
     let server = server_with_role().await;
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -312,7 +313,8 @@ pub(crate) async fn what_is_settled_as_aborted_is_not_committed() {
     assert_eq!(listed(&participant), []);
 }
 
-/// What may have been committed and forgotten is listed, and an administrator ends it in the database.
+/// A transaction that may have been committed and forgotten is listed, and an administrator ends it
+/// in the database.
 async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -> Participant {
     let mut unhurried = settings(server, role);
     // It looks once at its start, and once when it has its state.

@@ -1,4 +1,4 @@
-//! What a participant does while its database cannot be used, and what is left of that afterwards.
+//! A participant's behaviour during and after an outage of its database.
 
 use crate::{
     databases::{
@@ -38,8 +38,8 @@ pub(crate) fn begin(participant: &mut Participant, sequence: u64, work: &'static
     participant.resource.tell(event);
 }
 
-/// Until there is a vote, the transaction's other databases hold their locks. What was prepared is rolled back when
-/// the server is back, by the same participant or by its next run.
+/// Until there is a vote, the transaction's other databases hold their locks. The prepared
+/// transaction is rolled back when the server is back, by the same participant or by its next run.
 pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
     for restarts in [false, true] {
         let mut server = Server::with_table().await;
@@ -49,8 +49,8 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
         let mut participant = Participant::start_with(settings).await;
         participant.found().await;
         let vote = tokio::time::timeout(TIMEOUT, participant.prepare(1, INSERT));
-        let refused = words(vote.await.expect("it votes"));
-        assert!(refused.contains("did not end within 6s"), "{refused}");
+        let rejected = words(vote.await.expect("it votes"));
+        assert!(rejected.contains("did not end within 6s"), "{rejected}");
         let watch = participant.resource.watch();
         assert!(watch.failure().is_some());
         server.kill();
@@ -80,7 +80,7 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
 
 /// Work that is waiting for a connection is cancelled immediately, and gives up its place in the
 /// queue.
-pub(crate) async fn work_that_has_not_begun_is_given_up_at_once() {
+pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.connections = 1;
@@ -133,13 +133,13 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     votes.sort_by_key(|(transaction, _)| *transaction);
     let [(_, first), (_, second)] = votes;
     assert_eq!(first, YES);
-    let refused = words(second);
-    assert!(refused.contains("no connection within 3s"), "{refused}");
+    let rejected = words(second);
+    assert!(rejected.contains("no connection within 3s"), "{rejected}");
     participant.end(commit(1)).await;
 }
 
 /// To find out that the name is taken lasts a second: not for each transaction, one after the other.
-pub(crate) async fn a_taken_name_refuses_all_that_wait_for_it() {
+pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let server = Server::start(8).await;
     let mut one = Participant::start(server.config()).await;
     one.found().await;
@@ -153,8 +153,8 @@ pub(crate) async fn a_taken_name_refuses_all_that_wait_for_it() {
         let Request::Vote { vote, .. } = heard else {
             panic!("{heard:?}");
         };
-        let refused = words(vote);
-        assert!(refused.contains("start_as"), "{refused}");
+        let rejected = words(vote);
+        assert!(rejected.contains("start_as"), "{rejected}");
     }
     // Each try has a connection of its own; some are those of surveys.
     let tries = connections.load(SeqCst) - before;
@@ -289,8 +289,8 @@ impl Wake for Panics {
     }
 }
 
-/// Otherwise it would look healthy, and answer nothing. Surveys may be as far apart as a `Duration` can say, and connections
-/// as many as a number can.
+/// Otherwise it would look healthy and never respond. The survey interval and the number of
+/// connections may have their largest values.
 pub(crate) async fn a_participant_that_has_panicked_says_so() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
@@ -360,9 +360,9 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         assert_eq!(watch.unsettled(), []);
         let failure = failure.unwrap();
         assert!(failure.contains("atomic_commit_outcome"), "{failure}");
-        let refused = words(participant.prepare(sequence + 1, INSERT).await);
-        assert!(refused.contains("atomic_commit_outcome"), "{refused}");
-        // What is prepared needs no proof, and its locks are released.
+        let rejected = words(participant.prepare(sequence + 1, INSERT).await);
+        assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
+        // A prepared transaction needs no proof, and its locks are released.
         participant.end(commit(held)).await;
         server.query(regain).await;
         participant.done(transaction).await;
@@ -451,7 +451,7 @@ pub(crate) async fn a_number_that_is_given_again_proves_nothing() {
     assert_eq!(participant.resource.unsettled(), [transaction]);
 }
 
-/// What is missing is tried again after each survey; an operator may settle it just then.
+/// A missing transaction is retried after each survey; an operator may settle it concurrently.
 pub(crate) async fn what_is_settled_during_another_try_stays_settled() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));

@@ -1,4 +1,4 @@
-//! An outcome counts when the database has confirmed it, and what it does not confirm is listed.
+//! An outcome counts once the database has confirmed it. Unconfirmed outcomes are listed.
 
 use crate::{
     databases::{TIMEOUT, bank::Database as _, proxy::Fault, until},
@@ -17,7 +17,7 @@ use twophase::postgres::{Discrepancy, Settings};
 
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
 
-/// What is listed as unsettled, once there is something.
+/// Waits until transactions are listed as unsettled, and returns them.
 pub(crate) async fn unsettled(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
     until("something is listed", async || {
         let listed = participant.resource.watch().unsettled();
@@ -41,8 +41,8 @@ pub(crate) async fn two_participants_share_a_database() {
     assert_eq!(rows, ["1", "2"]);
 }
 
-/// Without a node number two participants have the same name: the second does not end what the first has
-/// prepared, as long as the first is there.
+/// Without a node ID two participants have the same name. The second does not end the first one's
+/// prepared transactions while the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let server = Server::with_table().await;
     let mut one = Participant::start(server.config()).await;
@@ -51,8 +51,8 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let mut two = Participant::start_with(settings).await;
     assert_eq!((one.found().await, two.found().await), (vec![], vec![]));
     assert_eq!(one.prepare(1, INSERT).await, YES);
-    let refused = words(two.prepare(2, INSERT).await);
-    assert!(refused.contains("start_as"), "{refused}");
+    let rejected = words(two.prepare(2, INSERT).await);
+    assert!(rejected.contains("start_as"), "{rejected}");
     assert!(two.is_silent().await);
     let failure = two.resource.watch().failure().unwrap();
     assert!(failure.contains("start_as"), "{failure}");
@@ -80,8 +80,8 @@ pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     assert!(participant.is_silent().await);
     let failure = participant.resource.watch().failure().unwrap();
     assert!(failure.contains("in recovery"), "{failure}");
-    let refused = words(participant.prepare(2, INSERT).await);
-    assert!(refused.contains("in recovery"), "{refused}");
+    let rejected = words(participant.prepare(2, INSERT).await);
+    assert!(rejected.contains("in recovery"), "{rejected}");
     server.query("SELECT pg_promote()").await;
     assert_eq!(participant.done(t(1)).await, Kept::Log);
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
@@ -117,8 +117,8 @@ async fn counts_only_with_its_standby(server: Server, config: Config) {
     server
         .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
         .await;
-    let refused = words(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
-    assert!(!refused.is_empty());
+    let rejected = words(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
+    assert!(!rejected.is_empty());
     participant.resource.tell(commit(1));
     // Longer than the server may wait for the standby.
     assert!(participant.is_silent().await && participant.is_silent().await);
@@ -191,7 +191,8 @@ pub(crate) async fn a_commit_that_the_server_has_answered_is_not_missing() {
     }
 }
 
-/// It has no row, and the server waits for a standby when it or the participant ends: the answer to the commit is lost.
+/// It has no row, and the server waits for a standby when it or the participant ends: the response
+/// to the commit is lost.
 pub(crate) async fn what_the_first_release_has_prepared_outlasts_every_restart() {
     for ends in ["server", "participant"] {
         let mut server = Server::with_table().await;
@@ -254,10 +255,10 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
         (server.number(waiting).await > 0).then_some(())
     })
     .await;
-    let refused = words(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
-    assert!(refused.starts_with("55P03: "), "{refused}");
-    assert!(refused.contains("atomic_commit_outcome"), "{refused}");
-    assert!(!refused.contains("start_as"), "{refused}");
+    let rejected = words(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
+    assert!(rejected.starts_with("55P03: "), "{rejected}");
+    assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
+    assert!(!rejected.contains("start_as"), "{rejected}");
     participant.end(commit(1)).await;
     reindex.await.unwrap().unwrap();
     assert_eq!(
@@ -418,7 +419,7 @@ pub(crate) async fn what_the_first_release_has_prepared_is_finished() {
 
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found().await, []);
-    // Its log repeats what no checkpoint has.
+    // Its log replays the outcomes that no checkpoint covers.
     participant.end(commit(1)).await;
     participant.end(commit(3)).await;
     // From now on there is a proof of everything.
@@ -471,8 +472,8 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     let Request::Vote { vote, .. } = participant.hear().await else {
         panic!("it has not voted");
     };
-    let refused = words(vote);
-    assert!(refused.contains("still being ended"), "{refused}");
+    let rejected = words(vote);
+    assert!(rejected.contains("still being ended"), "{rejected}");
     participant.done(t(1)).await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;

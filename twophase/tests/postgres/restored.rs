@@ -15,8 +15,8 @@ use consensus_core::{
 use std::time::Duration;
 use twophase::postgres::{Discrepancy, Settings};
 
-/// A copy without the last commits takes over: it commits again what it still has prepared, and lists the
-/// rest, also after a restart of the participant.
+/// A copy without the last commits takes over: it commits again the transactions that it still has
+/// prepared, and lists the others, also after a restart of the participant.
 pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;

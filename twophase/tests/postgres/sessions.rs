@@ -66,9 +66,9 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
         participant.end(commit(sequence)).await;
     }
     // Refused, and rolled back with everything that was made for it.
-    let refused = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
-    let refused = words(participant.prepare(4, refused).await);
-    assert!(refused.starts_with("0A000: "), "{refused}");
+    let rejected = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
+    let rejected = words(participant.prepare(4, rejected).await);
+    assert!(rejected.starts_with("0A000: "), "{rejected}");
     assert_eq!(
         participant.prepare(5, "INSERT INTO t VALUES (5)").await,
         YES
@@ -80,7 +80,7 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
     );
 }
 
-/// Another role is told by the server's own advice which one may end what is prepared.
+/// Another role gets the server's own hint about which role may end the prepared transaction.
 pub(crate) async fn another_role_is_told_who_may_commit() {
     let server = Server::start(8).await;
     server
@@ -102,7 +102,7 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     let event = Event::Commit { transaction, redo };
     participant.resource.tell(event.clone());
     let watch = participant.resource.watch();
-    let failure = until("it is refused", async || watch.failure()).await;
+    let failure = until("it is rejected", async || watch.failure()).await;
     assert!(
         failure.contains("the user that prepared the transaction"),
         "{failure}"
@@ -160,8 +160,9 @@ pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     assert_eq!(server.query(names).await, ["c3a9", "c3a9"]);
 }
 
-/// It runs at the end of the work. The server warns in the same way of a standby that does not have what was prepared.
-pub(crate) async fn a_warning_of_a_deferred_trigger_refuses_nothing() {
+/// It runs at the end of the work. The server warns in the same way of a standby that lacks the
+/// prepared transaction.
+pub(crate) async fn a_warning_of_a_deferred_trigger_rejects_nothing() {
     let server = Server::with_table().await;
     server
         .query(

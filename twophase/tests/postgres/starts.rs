@@ -32,8 +32,8 @@ fn begin(mut service: impl Service<TwoPhase>) {
     service.event(Time::ZERO, abort(1), &mut Outbox::default());
 }
 
-/// It compiles, and lacks what was added to the trait since: what the database loses would be listed nowhere. A service of that
-/// release passes on all that the database needs.
+/// It compiles, but lacks the trait's newer methods, so transactions that the database loses would
+/// not be listed. A service of that release passes on everything that the database needs.
 pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     let server = Server::with_table().await;
     let start = async |cluster| {
@@ -54,8 +54,8 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     assert!(advice.contains("`restore`"), "{advice}");
 }
 
-/// `start` and `start_as` give transactions different names. A participant that changes from one to the other first has to
-/// end what is prepared, and knows its commits again.
+/// `start` and `start_as` give transactions different names. A participant that changes from one to
+/// the other first has to end its prepared transactions, and knows its commits again.
 pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
@@ -66,9 +66,9 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     drop(participant);
     let settings = Settings::new(server.config(), ClusterId(7));
-    let refused = Postgres::start_as(NodeId(2), settings, Script).await;
-    let refused = refused.map(drop).unwrap_err().to_string();
-    assert!(refused.contains("`start` once more"), "{refused}");
+    let rejected = Postgres::start_as(NodeId(2), settings, Script).await;
+    let rejected = rejected.map(drop).unwrap_err().to_string();
+    assert!(rejected.contains("`start` once more"), "{rejected}");
 
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found().await, [t(2)]);
@@ -114,7 +114,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     server.kill();
     server.restart().await;
 
-    // The second time it has only what the first one has saved.
+    // The second time it has only the state that the first one saved.
     for _ in 0..2 {
         let mut participant = Participant::start(server.config()).await;
         assert_eq!(participant.found().await, []);
@@ -127,8 +127,8 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
             (is_listed || failure.contains("as node 2")).then_some(())
         })
         .await;
-        let refused = words(participant.prepare(3, INSERT).await);
-        assert!(refused.contains("as node 2"), "{refused}");
+        let rejected = words(participant.prepare(3, INSERT).await);
+        assert!(rejected.contains("as node 2"), "{rejected}");
         assert_eq!(watch.unsettled(), []);
         state = participant.resource.checkpoint();
     }
@@ -141,7 +141,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     assert_eq!(server.number("SELECT count(*) FROM t").await, 2);
 }
 
-/// A standby lists nothing as prepared, so it cannot refuse a start by `start_as`.
+/// A standby lists no prepared transactions, so `start_as` cannot reject the start.
 pub(crate) async fn a_promoted_standby_holds_what_start_has_prepared() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
@@ -172,16 +172,16 @@ pub(crate) async fn a_promoted_standby_holds_what_start_has_prepared() {
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
 }
 
-/// The connection of a lost participant looks alive for a while, so `start_as` cannot refuse the start. What another
-/// participant prepares later is its own.
+/// The connection of a lost participant looks alive for a while, so `start_as` cannot reject the
+/// start. Transactions that another participant prepares later belong to that one.
 pub(crate) async fn a_node_waits_for_what_start_has_prepared() {
     let server = Server::with_table().await;
     let mut one = Participant::start(server.config()).await;
     one.found().await;
     assert_eq!(one.prepare(1, INSERT).await, YES);
     let mut two = Participant::start_as(2, server.config()).await;
-    let refused = words(two.prepare(2, INSERT).await);
-    assert!(refused.contains("`start` once more"), "{refused}");
+    let rejected = words(two.prepare(2, INSERT).await);
+    assert!(rejected.contains("`start` once more"), "{rejected}");
     one.end(commit(1)).await;
     assert_eq!(two.prepare(2, INSERT).await, YES);
     assert_eq!(one.prepare(3, INSERT).await, YES);

@@ -17,8 +17,8 @@ async fn bank() -> Bank<Server, Server> {
     Bank::open(Server::start(64).await, Server::start(64).await)
 }
 
-pub(crate) async fn another_amount_under_the_same_name_is_refused() {
-    bank().await.refuses_another_amount().await;
+pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
+    bank().await.rejects_another_amount().await;
 }
 
 /// TP-01 to TP-12 and TP-33 with real processes.
@@ -37,9 +37,9 @@ pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
     bank().await.conserves_payments().await;
 }
 
-/// It would not find what they have prepared. Release 0.1.0 opens a log only if its file of identity has version 1, at
-/// byte 12.
-pub(crate) async fn the_first_release_refuses_the_folders_of_participants() {
+/// It would not find their prepared transactions. Release 0.1.0 opens a log only if its identity
+/// file has version 1, at byte 12.
+pub(crate) async fn the_first_release_rejects_the_folders_of_participants() {
     let bank = bank().await;
     let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
     paying.await.unwrap();
@@ -52,8 +52,8 @@ pub(crate) async fn the_first_release_refuses_the_folders_of_participants() {
     assert_eq!(versions, [1, 2, 2]);
 }
 
-/// Work of six seconds, well above what a coordinator waits for an answer and a participant for the
-/// outcome: paid when it is asked for the first time.
+/// The work takes six seconds, much longer than a coordinator waits for a vote or a participant for
+/// the outcome. The first attempt still pays.
 pub(crate) async fn slow_work_is_committed() {
     let bank = bank().await;
     let quick = tokio::task::spawn_blocking(bank.payer("quick", 10));
@@ -69,7 +69,7 @@ pub(crate) async fn slow_work_is_committed() {
 }
 
 /// The node may wait for its database indefinitely, so it must report the problem.
-pub(crate) async fn a_node_says_what_its_database_refuses() {
+pub(crate) async fn a_node_says_what_its_database_rejects() {
     let bank = bank().await;
     // Then the directory is complete.
     pay(&bank, "rent").await.unwrap();

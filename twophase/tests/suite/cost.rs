@@ -33,7 +33,7 @@ impl Will {
     }
 }
 
-/// What one node did.
+/// One node's counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Count {
     records: u64,
@@ -111,7 +111,7 @@ fn check(presumption: Presumption, wills: &[Will], coordinator: Count, participa
 
 /// Updates everywhere, committed: 2 messages to each; 2, 2 and 1 from each.
 #[test]
-fn a_commit_costs_what_its_presumption_says() {
+fn a_commit_has_the_cost_of_its_presumption() {
     for n in [2, 3, 5, 7] {
         let wills = vec![Will::Yes; n];
         let sent = 2 * n as u64;
@@ -138,7 +138,7 @@ fn a_commit_costs_what_its_presumption_says() {
 
 /// The last participant votes no. It is not sent the outcome, which it knows.
 #[test]
-fn an_abort_costs_what_its_presumption_says() {
+fn an_abort_has_the_cost_of_its_presumption() {
     let wills = [Will::Yes, Will::Yes, Will::No];
     let refuses = count(0, 0, 1);
     let told = |records, forced, sent| {
@@ -206,7 +206,7 @@ fn apart_it_takes_three_delays_and_four_messages_each() {
 /// Co-located, the first participant being the coordinator [GrayLamport06 §3]: 3N−3 messages, 3
 /// delays, N+1 stable writes.
 #[test]
-fn co_located_it_costs_what_gray_and_lamport_count() {
+fn the_co_located_cost_matches_gray_and_lamport() {
     for n in [3u16, 5, 7] {
         let wills: Vec<_> = (1..=n).map(|node| (node, Will::Yes)).collect();
         let bill = bill(n.into(), Options::default(), &wills);

@@ -1,4 +1,5 @@
-//! Log compaction: what a rewritten log still has of outcomes, doubts and heuristic decisions.
+//! Log compaction: the outcomes, in-doubt transactions and heuristic decisions that a rewritten log
+//! retains.
 
 use crate::presumptions::{ALL, Cluster, cluster, each};
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use consensus_core::{
 use twophase::{Message, Options, Presumption, Record, Timer};
 
 /// Rewrites the whole log of `node`, in as many steps as that takes.
-fn write_anew(c: &mut Cluster, node: u16) {
+fn rewrite_log(c: &mut Cluster, node: u16) {
     let last = c.node(node).last();
     while (c.node(node).disk.keys().next()).is_some_and(|first| *first <= last) {
         c.input(node, Input::Reclaim(last.next()));
@@ -19,7 +20,7 @@ fn write_anew(c: &mut Cluster, node: u16) {
 
 /// A rewritten log gives the same node: its outcomes, doubts and uncovered commits.
 #[test]
-fn a_log_written_anew_recovers_the_same() {
+fn a_rewritten_log_recovers_the_same_state() {
     for presumption in ALL {
         let mut c = cluster(3, &each(presumption));
         for token in 1..=5 {
@@ -32,7 +33,7 @@ fn a_log_written_anew_recovers_the_same() {
         for node in [1, 2] {
             c.crash(node);
             let before = c.node(node).protocol.status();
-            write_anew(&mut c, node);
+            rewrite_log(&mut c, node);
             c.crash(node);
             let after = c.node(node).protocol.status();
             assert_eq!(before.in_doubt, after.in_doubt);
@@ -44,7 +45,7 @@ fn a_log_written_anew_recovers_the_same() {
 
 /// Commits that a checkpoint covers are not sent to the resource again; the others are, in order.
 #[test]
-fn a_resource_is_rebuilt_from_its_checkpoint_and_what_came_after() {
+fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes() {
     let mut c = cluster(2, &Options::default());
     for token in 1..=4 {
         c.begin(token, &[1, 2]);
@@ -87,8 +88,8 @@ fn commit_by_hand_at_2(c: &mut Cluster) -> Transaction {
     transaction
 }
 
-/// Node 2 commits by a heuristic decision. Its resource carries that out after the true outcome has
-/// come, and its checkpoint holds it.
+/// Node 2 commits by a heuristic decision. Its resource applies that after the true outcome has
+/// arrived, and its checkpoint includes it.
 fn committed_by_hand(truth: Outcome) -> Cluster {
     let mut c = cluster(3, &Options::default());
     c.slow = vec![2];
@@ -124,8 +125,8 @@ fn a_commit_by_hand_that_a_checkpoint_covers_is_not_told_again() {
     }
 }
 
-/// A wrong heuristic commit is no answer to other nodes, however often the log is rewritten and
-/// although an operator has seen the damage.
+/// A wrong heuristic commit is never reported to other nodes as the outcome, however often the log
+/// is rewritten and although an operator has seen the damage.
 #[test]
 fn a_wrong_hand_is_no_truth_after_reclaiming() {
     let mut c = cluster(3, &Options::default());
@@ -139,19 +140,22 @@ fn a_wrong_hand_is_no_truth_after_reclaiming() {
         2,
         Input::Request(Request::AcknowledgeDamage { transaction }),
     );
-    write_anew(&mut c, 2);
+    rewrite_log(&mut c, 2);
     let whole = c.node(2).disk.clone();
     for length in 1..=whole.len() {
-        // A power loss may keep any prefix of what was rewritten, on top of the old records.
+        // A power loss may keep any prefix of the rewritten records, on top of the old records.
         c.node(2).disk = whole.clone().into_iter().take(length).collect();
         c.crash(2);
         c.settle();
-        assert_ne!(answer_of_2(&mut c, transaction), Some(Outcome::Commit));
+        assert_ne!(
+            outcome_reported_by_2(&mut c, transaction),
+            Some(Outcome::Commit)
+        );
     }
 }
 
-/// What node 2 says to another participant that asks it for the outcome.
-fn answer_of_2(c: &mut Cluster, transaction: Transaction) -> Option<Outcome> {
+/// Node 2's response to another participant that asks it for the outcome.
+fn outcome_reported_by_2(c: &mut Cluster, transaction: Transaction) -> Option<Outcome> {
     let (presumption, boot, from) = (Presumption::Abort, Boot(1), NodeId(3));
     let message = Message::Inquire {
         transaction,
@@ -168,8 +172,8 @@ fn answer_of_2(c: &mut Cluster, transaction: Transaction) -> Option<Outcome> {
         })
 }
 
-/// A heuristic commit is no answer to other nodes before the true outcome is known either, and is
-/// compared with that when it comes, although the log was rewritten in between.
+/// A heuristic commit is not reported to other nodes before the true outcome is known either. It is
+/// compared with that outcome when it arrives, although the log was rewritten in between.
 #[test]
 fn a_hand_whose_truth_is_not_known_stays_a_hand_after_reclaiming() {
     let mut c = cluster(3, &Options::default());
@@ -177,14 +181,14 @@ fn a_hand_whose_truth_is_not_known_stays_a_hand_after_reclaiming() {
     c.begin(1, &[1, 2, 3]);
     let transaction = decide_by_hand_at_2(&mut c, first(1), Outcome::Commit);
     let undelivered: Vec<_> = c.network.drain(..).collect();
-    write_anew(&mut c, 2);
+    rewrite_log(&mut c, 2);
     c.crash(2);
     assert_eq!(
         c.outcome(2, transaction),
         Some(Outcome::Commit),
         "it is rebuilt"
     );
-    assert_eq!(answer_of_2(&mut c, transaction), None);
+    assert_eq!(outcome_reported_by_2(&mut c, transaction), None);
     c.network.extend(undelivered);
     c.settle();
     c.input(2, Input::Timer(Timer::Outcome(transaction)));
@@ -239,7 +243,7 @@ fn every_hand_is_remembered_however_small_the_steps_are() {
         decide_by_hand_at_2(&mut c, transaction, Outcome::Abort);
     }
     let undelivered: Vec<_> = c.network.drain(..).collect();
-    write_anew(&mut c, 2);
+    rewrite_log(&mut c, 2);
     c.crash(2);
     c.network.extend(undelivered);
     c.settle();
@@ -250,8 +254,8 @@ fn every_hand_is_remembered_however_small_the_steps_are() {
     assert_eq!(c.node(2).protocol.status().damage, 2, "all else committed");
 }
 
-/// The only participant's commit is the decision. A coordinator that has not received it gets the same
-/// answer from a later incarnation, although nothing else needs the record any more.
+/// The only participant's commit is the decision. A coordinator that has not received it gets the
+/// same response from a later incarnation, although nothing else needs the record any more.
 #[test]
 fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
     let mut c = cluster(2, &Options::default());
@@ -263,7 +267,7 @@ fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
     let state = Bytes::from_static(b"with it");
     c.input(2, Input::Request(Request::Checkpoint { state }));
     for _ in 0..2 {
-        write_anew(&mut c, 2);
+        rewrite_log(&mut c, 2);
         c.crash(2);
         c.network.clear();
         assert_eq!(c.outcome(2, transaction), None, "the checkpoint covers it");
@@ -275,15 +279,15 @@ fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
     // dropped.
     c.begin(2, &[2]);
     c.settle();
-    write_anew(&mut c, 2);
+    rewrite_log(&mut c, 2);
     let of_first = |record: &Record| matches!(record, Record::Committed { transaction: t, .. } if *t == transaction);
     assert!(!c.node(2).disk.values().any(of_first));
 }
 
-/// What a heuristic decision has aborted and the resource still holds after a crash is rolled back,
-/// whether or not the true outcome has come, and an operator has seen the damage.
+/// A heuristically aborted transaction that the resource still holds after a crash is rolled back,
+/// whether or not the true outcome has arrived or an operator has seen the damage.
 #[test]
-fn what_a_hand_has_aborted_is_no_orphan_of_the_resource() {
+fn a_heuristically_aborted_transaction_is_not_orphaned_in_the_resource() {
     for (truth_is_known, is_seen) in [(false, false), (true, false), (true, true)] {
         let mut c = cluster(3, &Options::default());
         c.begin(1, &[1, 2, 3]);
@@ -327,7 +331,7 @@ fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_
             assert_eq!(c.outcome(2, transaction), Some(Outcome::Abort));
             assert_eq!(c.node(1).protocol.status().live, 1);
             if is_rewritten {
-                write_anew(&mut c, 2);
+                rewrite_log(&mut c, 2);
             }
             c.crash(2);
             c.settle();
@@ -344,8 +348,8 @@ fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_
     }
 }
 
-/// A coordinator that presumes aborts sends none twice. What an operator has committed in the database would never be compared
-/// with its outcome.
+/// A coordinator that presumes abort never resends one. A transaction that an operator committed in
+/// the database would never be compared with its outcome.
 #[test]
 fn a_presumed_abort_is_told_again_after_a_restart() {
     let mut c = cluster(3, &Options::default());

@@ -1,4 +1,4 @@
-//! Long work: over a slow link, without an answer, and too much of it.
+//! Large transactions: over a slow link, without a response, and too many of them.
 
 use crate::presumptions::{Cluster, cluster};
 use bytes::Bytes;
@@ -110,7 +110,7 @@ fn long_work_is_sent_again_once() {
     assert_eq!(copies.count(), 2);
 }
 
-/// The participant is greeted until it answers, and gets the work then.
+/// The participant is greeted until it responds, and gets the work then.
 #[test]
 fn long_work_is_sent_again_when_a_lost_connection_is_back() {
     let lost = NodeId(2);
@@ -142,9 +142,9 @@ fn long_work_is_not_sent_again_to_a_participant_that_votes() {
     assert!(c.network.iter().all(|(_, to, _)| *to == 3));
 }
 
-/// Each waits in memory until its client has an answer, or gives up.
+/// Each waits in memory until its client has a response, or gives up.
 #[test]
-fn a_burst_of_long_work_is_refused() {
+fn a_burst_of_long_work_is_rejected() {
     let mut service = ExternalService::new(None, NoResource::default(), 65_536, 1);
     let mut out = Outbox::<TwoPhase>::default();
     let work = work(&[2, 3]);

@@ -1,4 +1,5 @@
-//! The tests of two-phase commit: one program, because what they share takes longest to compile.
+//! The two-phase commit tests. They are one program, because their shared code dominates the
+//! compile time.
 
 mod abstract_machine;
 mod cost;

@@ -87,7 +87,7 @@ fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
 
 /// A log is rewritten before a crash.
 #[test]
-fn one_outcome_although_a_log_is_written_anew() {
+fn one_outcome_although_a_log_is_rewritten() {
     for presumption in PRESUMPTIONS {
         let bounds = Bounds {
             alarms: 0,

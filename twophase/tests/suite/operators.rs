@@ -1,4 +1,4 @@
-//! When an operator gets an answer.
+//! The moment at which an operator gets a response.
 
 use crate::presumptions::cluster;
 use consensus_core::{
@@ -13,9 +13,10 @@ use consensus_core::{
 };
 use twophase::{Options, Record, TwoPhase};
 
-/// A service on a task of its own once answered first. A crash, or the true outcome, could then undo the decision.
+/// Regression test: a service on its own task responded before the record was durable. A crash, or
+/// the true outcome, could then undo the decision.
 #[test]
-fn a_heuristic_decision_is_answered_when_it_is_on_disk() {
+fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
     let mut c = cluster(3, &Options::default());
     c.begin(1, &[2, 3]);
     while c.deliver_to(2) {}

@@ -30,7 +30,7 @@ fn all_vote_yes_and_nothing_fails_commits() {
 
 /// TP-13: its locks are held for as long, so operators must see it.
 #[test]
-fn what_waits_for_a_coordinator_is_shown_as_in_doubt() {
+fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     let mut c = cluster(3, &each(Presumption::Abort));
     c.begin(1, &[1, 2, 3]);
     while c.deliver_to(2) {}
@@ -70,7 +70,7 @@ fn the_text_of_a_status_names_some_of_thousands_in_doubt() {
 
 /// A decision for a transaction that the node does not have, such as a mistyped one, changes nothing in the list.
 #[test]
-fn what_an_operator_has_decided_is_no_longer_listed_as_in_doubt() {
+fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     let mut c = cluster(3, &each(Presumption::Abort));
     c.begin(1, &[1, 2, 3]);
     c.begin(2, &[1, 2, 3]);
@@ -169,30 +169,31 @@ fn tp18_a_time_out_and_the_last_yes_race_in_both_orders() {
     }
 }
 
-/// What cannot be begun is refused with the reason.
+/// An invalid transaction is rejected with the reason.
 #[test]
-fn what_cannot_be_begun_is_refused() {
+fn an_invalid_transaction_is_rejected() {
     let mut c = cluster(3, &Options::default());
     for (token, nodes) in [(1, &[][..]), (2, &[2, 2][..]), (3, &[2, 9][..])] {
         c.begin(token, nodes);
-        let refused = Event::Rejected {
+        let rejected = Event::Rejected {
             token: Token(token),
             reason: Reason::BadParticipants,
         };
-        assert!(c.node(1).events.contains(&refused), "{nodes:?}");
+        assert!(c.node(1).events.contains(&rejected), "{nodes:?}");
     }
     let (token, work) = (Token(4), vec![(NodeId(1), Bytes::new())]);
     c.input(2, Input::Request(Request::Begin { token, work }));
-    let refused = Event::Rejected {
+    let rejected = Event::Rejected {
         token,
         reason: Reason::NotCoordinator {
             hint: Some(NodeId(1)),
         },
     };
-    assert!(c.node(2).events.contains(&refused));
+    assert!(c.node(2).events.contains(&rejected));
 }
 
-/// A participant does not know what became of a transaction: its coordinator may have committed it, and be down.
+/// A participant cannot report the outcome of a transaction: its coordinator may have committed it,
+/// and be down.
 #[test]
 fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     let mut c = cluster(3, &Options::default());
@@ -200,13 +201,13 @@ fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     c.deliver_to(2);
     let (token, transaction) = (Token(2), first(1));
     c.ask(2, Request::Inquire { token, transaction });
-    let refused = Event::Rejected {
+    let rejected = Event::Rejected {
         token,
         reason: Reason::NotCoordinator {
             hint: Some(NodeId(1)),
         },
     };
-    assert!(c.node(2).events.contains(&refused));
+    assert!(c.node(2).events.contains(&rejected));
 }
 
 /// A vote that does not come is an abort, and names whose it was.

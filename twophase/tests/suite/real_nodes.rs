@@ -1,4 +1,4 @@
-//! Real nodes around resources that a test holds up: what clients hear of a transaction, and operators of its outcome.
+//! Real nodes with resources that the test can block: the outcomes that clients and operators see.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -33,9 +33,9 @@ const ONE: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
 
 pub(super) const MADE_BEFORE: &[u8] = b"made before";
-const UNDER_WAY: &[u8] = b"under way";
+const IN_FLIGHT: &[u8] = b"in flight";
 
-/// Remembers the names of what it has committed, and refuses them after that.
+/// Stores the names that it has committed, and votes no if one is used again.
 #[derive(Clone, Default)]
 pub(super) struct Names(Arc<Mutex<State>>);
 
@@ -75,12 +75,12 @@ impl State {
     }
 
     fn vote(&mut self, transaction: Transaction, work: Bytes) -> Vote {
-        let refused = match &work {
+        let rejected = match &work {
             work if self.committed.contains(work) => Some(MADE_BEFORE),
-            work if self.prepared.values().any(|name| name == work) => Some(UNDER_WAY),
+            work if self.prepared.values().any(|name| name == work) => Some(IN_FLIGHT),
             _ => None,
         };
-        if let Some(reason) = refused {
+        if let Some(reason) = rejected {
             let reason = Bytes::from_static(reason);
             return Vote::No { reason };
         }
@@ -216,7 +216,7 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_hears_what_has_become_of_its_transaction() {
+async fn a_client_learns_the_outcome_of_its_transaction() {
     let nodes = Nodes::start().await;
     let client = nodes.client();
     let transactions = client.transactions(COORDINATOR).with_timeout(TIMEOUT);
@@ -234,7 +234,7 @@ async fn a_client_hears_what_has_become_of_its_transaction() {
         panic!("{aborted:?}");
     };
     // The participants may not have heard yet that the first is committed.
-    assert!(reason == MADE_BEFORE || reason == UNDER_WAY, "{reason:?}");
+    assert!(reason == MADE_BEFORE || reason == IN_FLIGHT, "{reason:?}");
     let outcome = transactions.outcome(transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
 
@@ -255,7 +255,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
     let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
-    // From here on there is a connection: what is sent arrives.
+    // From here on the nodes are connected, so messages arrive.
     let first = transactions.commit(work("rent")).await;
     first.expect("all participants can");
 
@@ -273,7 +273,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
     let again = async {
         loop {
             match transactions.commit(work("food")).await {
-                Err(TransactionError::Aborted { reason, .. }) if reason == UNDER_WAY => {}
+                Err(TransactionError::Aborted { reason, .. }) if reason == IN_FLIGHT => {}
                 other => return other,
             }
         }
@@ -284,9 +284,10 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
     }
 }
 
-/// It is decided, so nothing is in doubt. Without these counters, operators hear of it when all new transactions are refused.
+/// It is decided, so nothing is in doubt. Without these counters, operators hear of it when all new
+/// transactions are rejected.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outcome_that_is_not_carried_out_is_counted() {
+async fn an_outcome_that_is_not_applied_is_counted() {
     let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let names = &nodes.names;
@@ -321,7 +322,7 @@ async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_settled_once_more
     wrong_decision(true).await;
 }
 
-/// Node 2 commits as its operator says, and the other participant refuses.
+/// Node 2 commits as its operator says, and the other participant votes no.
 async fn wrong_decision(settles_again: bool) {
     let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
@@ -334,7 +335,7 @@ async fn wrong_decision(settles_again: bool) {
     let prepared = async {
         loop {
             let listed = transactions.in_doubt(ONE).await;
-            if let [(transaction, _)] = listed.expect("it answers")[..] {
+            if let [(transaction, _)] = listed.expect("it responds")[..] {
                 return transaction;
             }
         }
@@ -349,7 +350,7 @@ async fn wrong_decision(settles_again: bool) {
 
     let is_wrong = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;
     nodes.counts(ONE, "the damage counts", is_wrong).await;
-    // As after a lost answer.
+    // As after a lost response.
     let repeated = transactions.settle(ONE, transaction, Outcome::Commit);
     assert_eq!(repeated.await, Ok(()));
     let listed = transactions.in_doubt(ONE).await;

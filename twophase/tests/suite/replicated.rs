@@ -97,7 +97,7 @@ impl Nodes {
             (running.status().leader == Some(*node)).then_some(*node)
         };
         let leader = self.running.iter().find_map(leads);
-        let leader = leader.expect("it has just answered");
+        let leader = leader.expect("it has just responded");
         self.running.remove(&leader);
     }
 }
@@ -107,7 +107,7 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_go_on_when_the_machine_of_the_coordinator_is_lost() {
+async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     let mut nodes = Nodes::start().await;
     let transactions = nodes.transactions();
     let rent = transactions.commit(work("rent")).await;
@@ -319,7 +319,7 @@ fn a_machine_says_that_it_coordinates_no_more() {
 
 /// Otherwise they would wait forever, and eventually crowd out other calls.
 #[test]
-fn calls_to_a_coordinator_that_has_moved_are_answered() {
+fn calls_to_a_coordinator_that_has_moved_get_a_response() {
     let work = vec![(ONE, "rent".into())];
     let external = ExternalService::new(None, NoResource::default(), 1, 1);
     answers_when_the_coordinator_has_moved(external, &encode(&Ask::Begin { work }));

@@ -76,7 +76,7 @@ fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
 /// A replicated coordinator moves when its machine no longer leads. A scenario would wait forever
 /// until it has converged.
 #[test]
-fn a_coordinator_that_has_moved_owes_no_answer() {
+fn a_coordinator_that_has_moved_owes_no_response() {
     fn check<W: Words<TwoPhase>>() {
         let mut words = W::default();
         let begin = words.request(&["begin", "a", "T", "b"]);
@@ -92,7 +92,7 @@ fn a_coordinator_that_has_moved_owes_no_answer() {
     check::<CommitWords>();
 }
 
-/// What an algorithm that loses a commit in a restart does: it tells nothing about it.
+/// An algorithm that loses a commit in a restart delivers no event for it.
 #[test]
 fn a_commit_that_a_restart_does_not_tell_again_is_lost() {
     fn check<W: Words<TwoPhase>>() {

@@ -1,4 +1,4 @@
-//! The simulator with an algorithm of a user: two-phase commit without what it declares about itself.
+//! The simulator with a user's algorithm: two-phase commit without its optional declarations.
 
 use consensus_core::{
     Algorithm, Boot, Contract, Effects, Input, Invariants, Lsn, Members, NodeId, Outlet, Protocol,
@@ -19,7 +19,7 @@ struct Plain<const BROKEN: bool> {
     stepper: Option<Stepper<TwoPhase>>,
 }
 
-/// What the protocol does in one step, handed on to its own driver.
+/// Forwards the effects of one protocol step to its own driver.
 struct Out<'a, const BROKEN: bool>(&'a mut Effects<Plain<BROKEN>>);
 
 impl<const BROKEN: bool> Outlet<Message, Event> for Out<'_, BROKEN> {
@@ -172,7 +172,7 @@ fn a_minimised_run_has_no_fault_that_the_algorithm_does_not_tolerate() {
     }
 }
 
-/// What a test says that fails under these settings, and options changed like this.
+/// The failure message of a test with these settings and option changes.
 fn said(settings: &Settings, adjust: fn(&mut Options)) -> String {
     let failed = catch_unwind(|| hold::<Plain<true>>(7..8, settings, &adjust));
     let panic = failed.expect_err("a bug is planted");

@@ -20,7 +20,7 @@ fn unresolved(c: &mut Cluster, node: u16) -> Unresolved {
 
 /// It is decided, so nothing is in doubt anywhere.
 #[test]
-fn an_outcome_that_a_resource_does_not_carry_out_is_reported_by_its_coordinator() {
+fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator() {
     let mut c = cluster(3, &Options::default());
     c.begin(1, &[2, 3]);
     c.settle();
@@ -40,9 +40,9 @@ fn an_outcome_that_a_resource_does_not_carry_out_is_reported_by_its_coordinator(
     assert_eq!(unresolved(&mut c, 1), Unresolved::default());
 }
 
-/// Its only participant decides, and answers when its resource has carried that out.
+/// Its only participant decides, and responds when its resource has applied the outcome.
 #[test]
-fn a_transaction_with_one_participant_that_does_not_answer_is_reported_too() {
+fn a_transaction_with_one_participant_that_does_not_respond_is_reported_too() {
     let mut c = cluster(2, &Options::default());
     c.slow = vec![2];
     c.begin(1, &[2]);

@@ -55,9 +55,10 @@ fn a_no_that_another_participant_relied_on_survives_log_compaction() {
     relies_on_a_no(false, true);
 }
 
-/// A coordinator that has restarted knows nothing of what it had left to the only participant, and says that it has ended.
+/// A restarted coordinator has no record of a transaction that it delegated to the only
+/// participant, and reports that it has ended.
 #[test]
-fn what_a_coordinator_has_forgotten_is_not_committed_later() {
+fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
     for is_late in [false, true] {
         let mut c = cluster(2, &Options::default());
         c.silent = vec![2];
@@ -212,8 +213,8 @@ fn a_no_that_its_participant_forgets_is_never_presumed_committed() {
     }
 }
 
-/// Each coordinator has aborted a transaction while node 3 was away, and forgets nothing newer before that is
-/// acknowledged. Node 3 is full of what is newer.
+/// Each coordinator has aborted a transaction while node 3 was away, and forgets nothing newer
+/// before that is acknowledged. The newer transactions fill node 3.
 #[test]
 fn a_full_participant_acknowledges_the_oldest_abort() {
     let options = Options {
@@ -256,7 +257,7 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
 /// Its coordinator is back: the participant in doubt, and everybody who waits for its locks, need not wait for the next
 /// inquiry.
 #[test]
-fn a_coordinator_that_is_back_ends_doubts_at_once() {
+fn a_coordinator_that_is_back_ends_doubts_immediately() {
     let mut c = cluster(3, &Options::default());
     c.begin(1, &[2, 3]);
     c.deliver_to(2);
@@ -318,7 +319,7 @@ fn time_outs_may_be_as_long_as_they_can_be() {
     assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
 }
 
-/// A resource may vote with what its client has sent.
+/// A resource's vote may contain the work that its client sent.
 #[test]
 fn no_client_makes_a_yes_look_like_a_read_only_vote() {
     // The only participant decides by itself.
@@ -375,7 +376,7 @@ fn a_resource_that_has_only_read_gets_no_outcome() {
                 0,
                 "it is not acknowledged"
             );
-            // What is asked is all that it hears of it.
+            // The inquiry is the only message that it receives about the transaction.
             for _ in 0..2 {
                 let mut events = c.node(3).events.iter();
                 let heard = events.find(|event| !matches!(event, Event::Prepare { .. }));

@@ -42,7 +42,7 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
 }
 
 #[test]
-fn many_groups_whose_commands_are_carried_out_apart_are_linearizable() {
+fn many_groups_whose_commands_are_applied_on_separate_tasks_are_linearizable() {
     let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
@@ -118,7 +118,7 @@ fn shards_are_simulated_for_two_phase_commit_alone() {
     let judged = &run["checks"]["strict_serializability"];
     assert!(judged.as_u64() > Some(0), "{run}");
 
-    let refused = sim("sim --shards 4");
-    assert_eq!(refused.status.code(), Some(2));
-    assert!(text(&refused.stderr).contains("add `--algorithm twophase`"));
+    let rejected = sim("sim --shards 4");
+    assert_eq!(rejected.status.code(), Some(2));
+    assert!(text(&rejected.stderr).contains("add `--algorithm twophase`"));
 }

@@ -32,7 +32,7 @@ fn operations_in_memory_cost_no_sync() {
 
 /// Every key exists with a value of the run's size, and the checker has its write.
 #[test]
-fn reads_find_what_they_read() {
+fn reads_find_their_keys() {
     let directory = TestDir::new();
     let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
     fs::create_dir_all(directory.text()).expect("the directory is ours");
@@ -54,7 +54,7 @@ fn reads_find_what_they_read() {
     assert_eq!(history.matches(":f :write").count(), 2 * 300);
 }
 
-/// No answer can arrive in time. Only the JSON once said why the command had failed.
+/// No response can arrive in time. Regression test: only the JSON said why the command had failed.
 #[test]
 fn a_run_that_fails_the_command_is_named_beside_its_json() {
     let directory = TestDir::new();
@@ -66,7 +66,7 @@ fn a_run_that_fails_the_command_is_named_beside_its_json() {
 }
 
 #[test]
-fn an_operation_that_is_refused_every_time_ends_the_run_in_the_words_of_the_node() {
+fn an_operation_that_is_rejected_every_time_ends_the_run_in_the_words_of_the_node() {
     let directory = TestDir::new();
     let output = cluster("--payload 2MiB --duration 1s", &directory);
     let said = text(&output.stderr);
@@ -227,7 +227,7 @@ fn several_reports_are_joined_into_a_new_one() {
 
 /// It would have only our own nodes.
 #[test]
-fn a_report_beside_etcd_is_refused_where_etcd_is_missing() {
+fn a_report_beside_etcd_is_rejected_where_etcd_is_missing() {
     let directory = TestDir::new();
     let out = directory.path().join("report");
     let mut peers = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
@@ -401,12 +401,12 @@ fn an_early_interruption_leaves_no_directory() {
         .expect("it can be run");
     let cluster = directory.path().join("cluster");
     let cluster = cluster.join(format!("raft-{}-0", running.id()));
-    super::eventually("its folder is there", || cluster.exists());
+    super::eventually("its directory is there", || cluster.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
     let status = running.wait().expect("it ends");
     assert_eq!(status.code(), Some(130), "{status}");
-    assert!(!cluster.exists(), "the folder with keys is left");
-    assert!(!out.exists(), "an empty report folder is left");
+    assert!(!cluster.exists(), "the directory with keys is left");
+    assert!(!out.exists(), "an empty report directory is left");
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
             "acknowledged_writes_that_are_lost_fail_the_check",
             acknowledged_writes_that_are_lost_fail_the_check,
         ),
-        Trial::test("what_it_is_called_is_listed", what_it_is_called_is_listed),
+        Trial::test("its_name_is_listed", its_name_is_listed),
     ];
     libtest_mimic::run(&Arguments::from_args(), tests.into()).exit_code()
 }
@@ -74,8 +74,8 @@ fn command(line: &str) -> Result<String, String> {
     }
 }
 
-/// Append, answer, commit: two delays and three messages per backup; the backups' disks write after the
-/// primary's.
+/// Append, acknowledge, commit: two delays and three messages per backup; the backups' disks write
+/// after the primary's.
 fn the_cost_sheet_has_its_row() -> Result<(), Failed> {
     let sheet = command("report --table")?;
     let row = sheet.lines().find(|line| line.contains("primarybackup"));
@@ -137,7 +137,7 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
     Ok(())
 }
 
-fn what_it_is_called_is_listed() -> Result<(), Failed> {
+fn its_name_is_listed() -> Result<(), Failed> {
     let said = command("sim --algorithm paxos").expect_err("it is not known here");
     assert!(said.contains("primarybackup, raft, all"), "{said}");
     Ok(())

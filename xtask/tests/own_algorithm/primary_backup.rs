@@ -132,10 +132,10 @@ impl PrimaryBackup {
 
     fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {
         let hint = Some(self.primary());
-        let refused = |token, reason| Event::Rejected { token, reason };
+        let rejected = |token, reason| Event::Rejected { token, reason };
         match request {
             Request::Propose { token, .. } if !self.leads() => {
-                effects.emit(refused(token, Reason::NotLeader { hint }));
+                effects.emit(rejected(token, Reason::NotLeader { hint }));
             }
             Request::Propose { token, commands } => {
                 let run = commands.place(self.log.next_place(self.epoch));
@@ -149,7 +149,7 @@ impl PrimaryBackup {
                 self.append(run, effects);
             }
             Request::Read { token } if !self.leads() => {
-                effects.emit(refused(Some(token), Reason::NotLeader { hint }));
+                effects.emit(rejected(Some(token), Reason::NotLeader { hint }));
             }
             // This log contains every committed entry, because no other node appends.
             Request::Read { token } => effects.emit(Event::ReadReady {
@@ -157,14 +157,15 @@ impl PrimaryBackup {
                 index: self.log.last(),
             }),
             Request::ChangeMembers { token, .. } | Request::TransferLeadership { token, .. } => {
-                effects.emit(refused(Some(token), Reason::Impossible));
+                effects.emit(rejected(Some(token), Reason::Impossible));
             }
             // The log is never compacted.
             _ => {}
         }
     }
 
-    /// Messages of this batch wait for this record, so an answer proves that it is on disk.
+    /// Messages of this batch wait for this record, so an acknowledgement proves that it is on
+    /// disk.
     fn append(&mut self, run: Run, effects: &mut Effects<Self>) {
         effects.persist(Record::Entries { run: run.clone() });
         self.log.append(run);

@@ -1,5 +1,5 @@
-//! Alerts and the dashboard: they read metrics that nodes have, the manual says what to do about each alert, and both
-//! work for nodes with several groups.
+//! Alerts and the dashboard: they read metrics that nodes have, the manual gives a remedy for each
+//! alert, and both work for nodes with several groups.
 
 use crate::sources::root;
 use serde_json::Value;

@@ -11,7 +11,7 @@ fn libraries() -> impl Iterator<Item = String> {
 
 /// The source of a module that `file` declares.
 fn module(file: &Path, name: &str) -> String {
-    let directory = file.parent().expect("it is in a folder");
+    let directory = file.parent().expect("it is in a directory");
     let directory = match file.file_stem().and_then(|stem| stem.to_str()) {
         Some("lib" | "mod") | None => directory.to_owned(),
         Some(stem) => directory.join(stem),
@@ -23,7 +23,7 @@ fn module(file: &Path, name: &str) -> String {
 
 /// The front page of a public module does. A private one adds methods to the types of others, and each of these does.
 #[test]
-fn what_needs_a_feature_names_it() {
+fn an_item_that_needs_a_feature_names_it() {
     let mut found = 0;
     for file in libraries().flat_map(|library| rust_files(&root().join(library).join("src"))) {
         let text = fs::read_to_string(&file).expect("it was found");

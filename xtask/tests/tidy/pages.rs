@@ -1,4 +1,5 @@
-//! Documentation pages: every link target exists, every paper that is cited is listed, and what operators read in metrics is explained.
+//! Documentation pages: every link target exists, every paper that is cited is listed, and the
+//! metrics are explained.
 
 use crate::sources::{all_rust_files, files_below, members, root};
 use net_quic::Counter;
@@ -46,7 +47,7 @@ fn every_link_leads_somewhere() {
                 let (file, heading) = target.split_once('#').unwrap_or((target, ""));
                 let found = match file {
                     "" => page.clone(),
-                    file => page.parent().expect("it is in a folder").join(file),
+                    file => page.parent().expect("it is in a directory").join(file),
                 };
                 let shown = page.display();
                 assert!(found.exists(), "{shown}: there is no {target}");

@@ -77,7 +77,7 @@ pub(crate) fn code(line: &str) -> &str {
     line.split("//").next().unwrap_or(line)
 }
 
-/// No announced work in code: what is missing is documented, or an issue.
+/// Code has no TODO markers: missing features are documented, or have an issue.
 #[test]
 fn nothing_is_left_undone() {
     let forbidden = ["todo!(", "unimplemented!(", "dbg!("];

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 pub(crate) struct Group<A: LogProtocol> {
     pub(crate) options: A::Options,
     pub(crate) nodes: BTreeMap<u16, RunningNode<A>>,
-    pub(crate) founders: BTreeMap<NodeId, SocketAddr>,
+    pub(crate) initial_members: BTreeMap<NodeId, SocketAddr>,
     pub(crate) clients: Client,
     pub(crate) operator: Client,
     pub(crate) directory: TestDir,
@@ -40,20 +40,20 @@ impl<A: LogProtocol> Group<A> {
             let settings = settings::<A>(&directory, id, &options, &unknown);
             nodes.insert(id, node::start(settings).await.unwrap());
         }
-        let founders = introduce(nodes.values());
+        let initial_members = introduce(nodes.values());
         // Bootstrap needs all three, so a test may stop a node only afterwards.
         let has_leader = |node: &RunningNode<A>| node.status().leader.is_some();
         until("all know a leader", || nodes.values().all(has_leader)).await;
         let connect = |role| {
             let identity = directory.authority().issue(role).unwrap();
-            Client::connect(founders.clone(), &identity, Limits::default(), None).unwrap()
+            Client::connect(initial_members.clone(), &identity, Limits::default(), None).unwrap()
         };
         let (clients, operator) = (connect(Role::Client), connect(Role::Operator));
         Self {
             directory,
             options,
             nodes,
-            founders,
+            initial_members,
             clients,
             operator,
         }
@@ -65,7 +65,7 @@ impl<A: LogProtocol> Group<A> {
 
     /// Starts a node with an initial member's settings, modified by `change`.
     pub(crate) async fn start(&mut self, id: u16, change: impl FnOnce(&mut Settings<A>)) {
-        let mut settings = settings::<A>(&self.directory, id, &self.options, &self.founders);
+        let mut settings = settings::<A>(&self.directory, id, &self.options, &self.initial_members);
         change(&mut settings);
         self.nodes.insert(id, node::start(settings).await.unwrap());
     }
@@ -147,14 +147,21 @@ impl<A: LogProtocol> Group<A> {
     }
 
     /// A client whose program knows only the initial members.
-    pub(crate) fn client_of_founders(&self) -> Client {
+    pub(crate) fn client_of_initial_members(&self) -> Client {
         let identity = self.directory.authority().issue(Role::Client).unwrap();
-        Client::connect(self.founders.clone(), &identity, Limits::default(), None).unwrap()
+        Client::connect(
+            self.initial_members.clone(),
+            &identity,
+            Limits::default(),
+            None,
+        )
+        .unwrap()
     }
 }
 
-/// Repeats a change of members whose leader was lost meanwhile, as it is when a busy machine stalls for an election timeout.
-/// Returns its entry, unless an attempt without an answer has made it.
+/// Retries a membership change whose leader was lost, which happens when a busy machine stalls for
+/// an election timeout. Returns its index, unless an attempt whose response was lost made the
+/// change.
 async fn made(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<Index> {
     for attempt in 0..4 {
         match change().await {

@@ -61,14 +61,14 @@ pub(crate) fn introduce<'a, A: Runnable>(
     addresses
 }
 
-/// Calls in one session until the answer is final.
+/// Calls in one session until the response is final.
 pub(crate) async fn ask(client: &Client, id: ClientId, sequence: u64, body: Bytes) -> Bytes {
     loop {
         let call = client.call(id, Sequence(sequence), body.clone(), TIMEOUT);
         match call.await.unwrap() {
             Answer::Done(result) => return result,
             Answer::Refused(Refusal::NotLeader(_) | Refusal::Busy) | Answer::Unknown => {}
-            // Contracts without sessions refuse to open one.
+            // Contracts without sessions reject the request to open one.
             Answer::Refused(Refusal::Malformed) if sequence == 0 => return Bytes::new(),
             Answer::Refused(other) => panic!("{other}"),
         }

@@ -12,7 +12,7 @@ use raft::Raft;
 use std::{collections::BTreeMap, sync::mpsc, time::Duration};
 
 /// Waits until all nodes have stopped sending.
-async fn rest(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
+async fn until_quiescent(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
     let sent = || -> u64 {
         let counts = nodes.values().map(|node| node.counts().messages_sent);
         counts.sum()
@@ -27,7 +27,7 @@ async fn rest(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
             }
         }
     });
-    rested.await.expect("the group comes to rest");
+    rested.await.expect("the group quiesces");
 }
 
 /// Its process keeps sending liveness probes, and no request wakes the others.
@@ -67,12 +67,9 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     };
     let before = nodes[&leader].counts().applied;
     let call = tokio::spawn(async move { session.call("hang").await });
-    until("the others have carried it out", || {
-        applied() > Some(before)
-    })
-    .await;
+    until("the others have applied it", || applied() > Some(before)).await;
     call.abort();
-    rest(&nodes).await;
+    until_quiescent(&nodes).await;
 
     hold.send(()).unwrap();
     until("another node leads", || {

@@ -41,8 +41,8 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
         assert!(began.elapsed() < Duration::from_secs(120), "{why}");
     }
     nodes.run(NodeId(3));
-    let refused = nodes.ask(&["get", "100"]).unwrap_err();
-    assert!(refused.starts_with("usage: many_groups"), "{refused}");
+    let rejected = nodes.ask(&["get", "100"]).unwrap_err();
+    assert!(rejected.starts_with("usage: many_groups"), "{rejected}");
 
     let process = failing.id().to_string();
     let limit = Command::new("prlimit")

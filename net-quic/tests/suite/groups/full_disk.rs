@@ -2,7 +2,7 @@
 
 use super::{
     disk::Files,
-    hosts::{FOUNDERS, Sum, add, session},
+    hosts::{INITIAL_MEMBERS, Sum, add, session},
 };
 use crate::cluster::{PATIENCE, until};
 use consensus_core::{
@@ -34,7 +34,7 @@ impl<A: LogProtocol> Disks<A> {
     async fn start() -> Self {
         let dir = TestDir::formatted_separately(3);
         let (mut files, mut hosts, mut replicas) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-        for node in FOUNDERS {
+        for node in INITIAL_MEMBERS {
             let mut settings = dir.host_settings(node).unwrap();
             let options = Options {
                 segment_bytes: 256 << 10,
@@ -48,7 +48,7 @@ impl<A: LogProtocol> Disks<A> {
             settings.files = Arc::new(disk.clone());
             let host = Host::start(settings).await.unwrap();
             for group in GROUPS {
-                let settings = ReplicaSettings::<A>::new(GroupId(group), FOUNDERS);
+                let settings = ReplicaSettings::<A>::new(GroupId(group), INITIAL_MEMBERS);
                 let started = host.start_replica(settings, Limits::default(), Sum::default());
                 replicas.insert((group, node), started.await.unwrap());
             }
@@ -76,7 +76,7 @@ fn long() -> String {
 
 async fn another_node_leads<A: LogProtocol>() {
     let disks = Disks::<A>::start().await;
-    let [full, other, _] = FOUNDERS;
+    let [full, other, _] = INITIAL_MEMBERS;
     let mut sessions = Vec::new();
     for group in GROUPS {
         sessions.push(session(&disks.client, group).await);
@@ -121,8 +121,10 @@ async fn reads_go_on<A: LogProtocol>() {
     };
     // The disks fill at different entries, and writes stop once a majority is full.
     let is_over = || {
-        let full = FOUNDERS.into_iter().filter(|node| disks.is_full(*node));
-        let replica = &disks.replicas[&(GROUPS[0], FOUNDERS[0])];
+        let full = INITIAL_MEMBERS
+            .into_iter()
+            .filter(|node| disks.is_full(*node));
+        let replica = &disks.replicas[&(GROUPS[0], INITIAL_MEMBERS[0])];
         let leader = replica.progress().leadership.leader;
         full.count() > 1 && leader.is_some_and(|leader| disks.is_full(leader))
     };
@@ -139,7 +141,7 @@ async fn reads_go_on<A: LogProtocol>() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_most_of_whose_disks_are_full_answers_reads() {
+async fn a_group_most_of_whose_disks_are_full_serves_reads() {
     reads_go_on::<Raft>().await;
     reads_go_on::<MultiPaxos>().await;
 }

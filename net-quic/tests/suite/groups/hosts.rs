@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-pub const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+pub const INITIAL_MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Adds numbers, and can be made to fail like a user's application.
 #[derive(Default)]
@@ -135,7 +135,7 @@ impl Hosts {
     pub async fn start_groups(&mut self, groups: impl IntoIterator<Item = u32>) {
         for group in groups {
             for id in 1..=3 {
-                let settings = ReplicaSettings::new(GroupId(group), FOUNDERS);
+                let settings = ReplicaSettings::new(GroupId(group), INITIAL_MEMBERS);
                 self.try_start(id, settings).await.unwrap();
             }
         }
@@ -153,7 +153,7 @@ impl Hosts {
                     released: Some(released),
                     ..Sum::default()
                 };
-                let settings = ReplicaSettings::new(GroupId(group), FOUNDERS);
+                let settings = ReplicaSettings::new(GroupId(group), INITIAL_MEMBERS);
                 let replica = self.hosts[&id].start_replica(settings, Limits::default(), machine);
                 let replica = replica.await.unwrap();
                 self.replicas.insert((id, group), replica);

@@ -1,6 +1,6 @@
 //! A failure in one group does not affect the others.
 
-use super::hosts::{FOUNDERS, Hosts, SOON, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, SOON, add, session};
 use crate::cluster::{PATIENCE, until};
 use bytes::Bytes;
 use consensus_core::{
@@ -55,9 +55,9 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
 
     // A stopped replica can be restarted, and reads its records while other groups write. This
     // application fails at the same command again.
-    let settings = || ReplicaSettings::new(GroupId(1), FOUNDERS);
+    let settings = || ReplicaSettings::new(GroupId(1), INITIAL_MEMBERS);
     hosts.try_start(failed[0], settings()).await.unwrap();
-    let twice = hosts.try_start(2, ReplicaSettings::new(GroupId(2), FOUNDERS));
+    let twice = hosts.try_start(2, ReplicaSettings::new(GroupId(2), INITIAL_MEMBERS));
     assert!(matches!(twice.await, Err(StartError::Running { .. })));
     hosts.try_start(failed[1], settings()).await.unwrap();
     until("one has met the command again", || {
@@ -70,16 +70,16 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
 
 /// Otherwise the client would retry it at each new leader until no node was left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_query_at_which_the_application_panics_is_refused_and_hurts_no_replica() {
+async fn a_query_at_which_the_application_panics_is_rejected_and_hurts_no_replica() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
     let client = hosts.client(Role::Client);
     let mut session = session(&client, 1).await;
     for body in ["bad query", "bad body"] {
-        let refused = session.call(body).await;
+        let rejected = session.call(body).await;
         assert!(
-            matches!(refused, Err(SessionError::Refused(Refusal::Malformed))),
-            "{refused:?}"
+            matches!(rejected, Err(SessionError::Refused(Refusal::Malformed))),
+            "{rejected:?}"
         );
     }
     assert_eq!(add(&mut session, 1).await, 1);

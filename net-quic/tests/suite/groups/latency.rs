@@ -48,7 +48,7 @@ async fn insist(mut session: Session, command: Option<&'static str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn healthy_groups_carry_out_every_call_beside_one_that_hangs_panics_or_lags() {
+async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags() {
     let rounds = env::var("HOSTED_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
     let mut hosts = Hosts::start().await;
     hosts.start_hanging(HEALTHY).await;

@@ -129,7 +129,7 @@ async fn until_ready(address: SocketAddr) {
 /// A start function may return only the replicas. Readiness probes and log reclamation must
 /// continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_goes_on_without_its_handle_until_its_last_replica_has_ended() {
+async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() {
     let alone = Alone::new();
     let host = alone.host().await;
     let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();

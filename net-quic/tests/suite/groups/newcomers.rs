@@ -1,7 +1,7 @@
 //! The steps of docs/operating/membership.md for a host on a new machine, and of
 //! docs/operating/lost-disk.md for one whose disk is lost.
 
-use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
 use crate::cluster::{CLUSTER, PATIENCE, in_virtual_time, made, until};
 use consensus_core::{GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits};
 use net_quic::{
@@ -34,11 +34,16 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let cluster = TestDir::new(3);
         let groups = [GROUP, GroupId(9), GroupId(0)];
         let (mut hosts, mut replicas) = (BTreeMap::new(), BTreeMap::new());
-        for node in FOUNDERS {
+        for node in INITIAL_MEMBERS {
             let settings = cluster.host_settings(node).unwrap();
             let host = cluster.start_host(settings).await.unwrap();
             for group in groups {
-                let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
+                let replica = start(
+                    &cluster,
+                    &host,
+                    ReplicaSettings::new(group, INITIAL_MEMBERS),
+                )
+                .await;
                 replicas.insert((node, group), replica);
             }
             hosts.insert(node, host);
@@ -74,7 +79,12 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let host = cluster.start_host(settings).await.unwrap();
         // The program starts as usual.
         for group in groups {
-            let replica = start(&cluster, &host, ReplicaSettings::new(group, FOUNDERS)).await;
+            let replica = start(
+                &cluster,
+                &host,
+                ReplicaSettings::new(group, INITIAL_MEMBERS),
+            )
+            .await;
             replicas.insert((three, group), replica);
         }
         made(|left| of_group.promote(three, left)).await;
@@ -90,7 +100,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
                 let is_connected = || hosts[&one].round_trips().contains_key(&three);
                 until("the new disk is connected", is_connected).await;
             }
-            let settings = ReplicaSettings::new(group, FOUNDERS);
+            let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
             let replica = start(&cluster, &hosts[&one], settings).await;
             replicas.insert((one, group), replica);
         }
@@ -108,7 +118,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             );
 
             // Once the group readmits it, its vote counts there too.
-            let settings = ReplicaSettings::new(*group, FOUNDERS);
+            let settings = ReplicaSettings::new(*group, INITIAL_MEMBERS);
             let replica = start(&cluster, &hosts[&two], settings).await;
             let operator = operator(*group);
             made(|left| operator.readmit(with(), left)).await;
@@ -126,18 +136,19 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
 fn a_host_in_memory_does_not_vote_again_after_a_restart() {
     in_virtual_time(async {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
-        let addresses: BTreeMap<_, _> = FOUNDERS.into_iter().zip(free_addresses(3)).collect();
+        let addresses: BTreeMap<_, _> =
+            INITIAL_MEMBERS.into_iter().zip(free_addresses(3)).collect();
         let start = async |node| {
             let identity = ca.issue(Role::Node(node)).unwrap();
             let settings = HostSettings::new(CLUSTER, node, identity, addresses.clone());
             let host = Host::start(settings).await.unwrap();
-            let settings = ReplicaSettings::<Raft>::new(GROUP, FOUNDERS);
+            let settings = ReplicaSettings::<Raft>::new(GROUP, INITIAL_MEMBERS);
             let replica = host.start_replica(settings, Limits::default(), Sum::default());
             (replica.await.unwrap(), host)
         };
-        let [one, two, three] = FOUNDERS;
+        let [one, two, three] = INITIAL_MEMBERS;
         let mut hosts = BTreeMap::new();
-        for node in FOUNDERS {
+        for node in INITIAL_MEMBERS {
             hosts.insert(node, start(node).await);
         }
         let identity = ca.issue(Role::Operator).unwrap();
@@ -194,7 +205,7 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
         if id > 1 {
             hosts.start_host(id).await;
         }
-        let settings = ReplicaSettings::new(GROUP, FOUNDERS);
+        let settings = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
         hosts.try_start(id, settings).await.unwrap();
     }
     let mut session = session(&hosts.client(Role::Client), GROUP.0).await;
@@ -209,10 +220,15 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let address = free_addresses(1)[0];
     let dir = cluster.path();
     let mut hosts = BTreeMap::new();
-    for node in FOUNDERS {
+    for node in INITIAL_MEMBERS {
         let settings = cluster.host_settings(node).unwrap();
         let host = cluster.start_host(settings).await.unwrap();
-        let replica = start(&cluster, &host, ReplicaSettings::new(GROUP, FOUNDERS)).await;
+        let replica = start(
+            &cluster,
+            &host,
+            ReplicaSettings::new(GROUP, INITIAL_MEMBERS),
+        )
+        .await;
         hosts.insert(node, (replica, host));
     }
     let mut session = session(&cluster.client().unwrap(), GROUP.0).await;
@@ -228,7 +244,12 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     node::init(&cluster.data(node), settings.cluster, node).unwrap();
     settings.listen = Some(address);
     let host = cluster.start_host(settings).await.unwrap();
-    let replica = start(&cluster, &host, ReplicaSettings::joining(GROUP, FOUNDERS)).await;
+    let replica = start(
+        &cluster,
+        &host,
+        ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
+    )
+    .await;
     let with = member(node, replica.disk(), address);
     made(|left| operator.add_learner(with.clone(), left)).await;
     made(|left| operator.promote(node, left)).await;
@@ -249,7 +270,12 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     })
     .await;
     let host = cluster.start_host(settings).await.unwrap();
-    let replica = start(&cluster, &host, ReplicaSettings::joining(GROUP, FOUNDERS)).await;
+    let replica = start(
+        &cluster,
+        &host,
+        ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
+    )
+    .await;
     made(|left| operator.promote(node, left)).await;
     hosts.insert(node, (replica, host));
 
@@ -267,7 +293,7 @@ async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
     hosts.dir.format(node);
     hosts.start_host(4).await;
     for group in groups {
-        let settings = ReplicaSettings::joining(group, FOUNDERS);
+        let settings = ReplicaSettings::joining(group, INITIAL_MEMBERS);
         hosts.try_start(4, settings).await.unwrap();
         let disk = hosts.replicas[&(4, group.0)].disk();
         let with = member(node, disk, hosts.addresses[&node]);
@@ -299,7 +325,7 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
         let third = hosts.replicas.remove(&(3, group.0)).unwrap();
         third.shutdown().await.unwrap();
         add(&mut session(&hosts.client(Role::Client), group.0).await, 1).await;
-        let settings = ReplicaSettings::new(group, FOUNDERS);
+        let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
         hosts.try_start(3, settings).await.unwrap();
     }
     hosts.stop(1).await;
@@ -323,7 +349,7 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
     until("the port is free", || is_free(hosts.addresses[&NodeId(1)])).await;
     hosts.start_host(1).await;
     for group in groups {
-        let settings = ReplicaSettings::new(group, FOUNDERS);
+        let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
         hosts.try_start(1, settings).await.unwrap();
         until("node 1 has caught up", || names_its_disk(&hosts, group)).await;
     }

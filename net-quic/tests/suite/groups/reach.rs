@@ -1,6 +1,6 @@
 //! How clients find the nodes of a group.
 
-use super::hosts::{FOUNDERS, Hosts, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, add, session};
 use crate::cluster::{PATIENCE, made};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{Client, Limits, Role, member, node::ReplicaSettings};
@@ -12,7 +12,7 @@ async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     hosts.start_groups([0, 7]).await;
     hosts.dir.format(NodeId(4));
     hosts.start_host(4).await;
-    let joining = ReplicaSettings::joining(GroupId(7), FOUNDERS);
+    let joining = ReplicaSettings::joining(GroupId(7), INITIAL_MEMBERS);
     hosts.try_start(4, joining).await.unwrap();
     let disk = hosts.replicas[&(4, 7)].disk();
     let four = member(NodeId(4), disk, hosts.addresses[&NodeId(4)]);

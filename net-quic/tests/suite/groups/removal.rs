@@ -1,6 +1,6 @@
 //! Replicas that are removed and come back.
 
-use super::hosts::{FOUNDERS, Hosts, SOON, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, SOON, add, session};
 use crate::cluster::{PATIENCE, in_virtual_time, made, until};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{
@@ -31,13 +31,13 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
                 .all(|hosted| hosted.group != GROUP)
         );
         let again = hosts
-            .try_start(3, ReplicaSettings::new(GROUP, FOUNDERS))
+            .try_start(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await;
         assert!(
             matches!(again, Err(StartError::Removed { .. })),
             "{again:?}"
         );
-        let joining = || ReplicaSettings::joining(GROUP, FOUNDERS);
+        let joining = || ReplicaSettings::joining(GROUP, INITIAL_MEMBERS);
         hosts.try_start(3, joining()).await.unwrap();
         hosts
             .replicas
@@ -55,7 +55,7 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
 
         // The group adds it under its new identity, which differs from its disk ID.
         hosts
-            .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
+            .try_start(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await
             .unwrap();
         seven.patience = PATIENCE;
@@ -83,7 +83,7 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         hosts.start_groups([]).await;
         assert_eq!(add(&mut seven, 1).await, 4);
         hosts
-            .try_start(2, ReplicaSettings::new(GROUP, FOUNDERS))
+            .try_start(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await
             .unwrap();
         hosts.stop(1).await;
@@ -106,9 +106,9 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     }
     assert!(!limit.exists(), "another group may have the number");
     // No member is left that could add a replica.
-    let founders = ReplicaSettings::new(GROUP, FOUNDERS);
-    let refused = hosts.try_start(1, founders).await.unwrap_err();
-    let why = refused.to_string();
+    let founders = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
+    let rejected = hosts.try_start(1, founders).await.unwrap_err();
+    let why = rejected.to_string();
     assert!(why.contains("a new group ID"), "{why}");
     hosts.stop(1).await;
     hosts.start_host(1).await;

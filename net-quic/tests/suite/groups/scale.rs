@@ -1,7 +1,7 @@
 //! The cost of a group.
 //! `HOSTED_GROUPS=1000 cargo test -p net-quic --test suite scale -- --nocapture` prints it.
 
-use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
 use crate::cluster::in_virtual_time;
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use futures_util::{
@@ -40,7 +40,7 @@ fn cpu_time() -> Duration {
 
 async fn start_all(host: &Host, groups: u32) -> Result<Vec<ReplicaNode<Raft>>, StartError> {
     let start = |group| {
-        let settings = ReplicaSettings::<Raft>::new(GroupId(group), FOUNDERS);
+        let settings = ReplicaSettings::<Raft>::new(GroupId(group), INITIAL_MEMBERS);
         host.start_replica(settings, Limits::default(), Sum::default())
     };
     try_join_all((1..=groups).map(start)).await
@@ -98,10 +98,10 @@ async fn groups_that_start_together_all_serve() {
 fn idle_groups_quiesce_and_wake_on_request() {
     in_virtual_time(async {
         let mut hosts = Hosts::start().await;
-        hosts.start_groups(1..=GROUPS_AT_REST).await;
+        hosts.start_groups(1..=IDLE_GROUPS).await;
         let client = hosts.client(Role::Client);
         let mut sessions = Vec::new();
-        for group in 1..=GROUPS_AT_REST {
+        for group in 1..=IDLE_GROUPS {
             sessions.push(session(&client, group).await);
             assert_eq!(add(&mut sessions[group as usize - 1], 1).await, 1);
         }
@@ -115,12 +115,12 @@ fn idle_groups_quiesce_and_wake_on_request() {
         loop {
             let before = sent();
             tokio::time::sleep(Duration::from_secs(1)).await;
-            if sent() - before < u64::from(GROUPS_AT_REST) * 10 {
+            if sent() - before < u64::from(IDLE_GROUPS) * 10 {
                 break;
             }
             assert!(
                 began.elapsed() < crate::cluster::PATIENCE,
-                "they do not rest"
+                "they do not quiesce"
             );
         }
         for session in &mut sessions {
@@ -134,4 +134,4 @@ fn idle_groups_quiesce_and_wake_on_request() {
     });
 }
 
-const GROUPS_AT_REST: u32 = 20;
+const IDLE_GROUPS: u32 = 20;

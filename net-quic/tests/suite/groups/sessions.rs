@@ -1,6 +1,6 @@
 //! Session expiry on hosts.
 
-use super::hosts::{FOUNDERS, Hosts, Sum, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
 use crate::cluster::{PATIENCE, until};
 use consensus_core::{GroupId, service::replicated_log::Limits};
 use net_quic::{Role, node::ReplicaSettings};
@@ -23,7 +23,7 @@ async fn start(hosts: &mut Hosts, sessions_max: usize) {
             sessions_max,
             ..Limits::default()
         };
-        let settings = ReplicaSettings::<Raft>::new(GroupId(1), FOUNDERS);
+        let settings = ReplicaSettings::<Raft>::new(GroupId(1), INITIAL_MEMBERS);
         let started = hosts.hosts[&id].start_replica(settings, limits, Sum::default());
         hosts.replicas.insert((id, 1), started.await.unwrap());
     }

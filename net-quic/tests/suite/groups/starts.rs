@@ -60,7 +60,7 @@ impl Alone {
     }
 }
 
-async fn found(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, StartError> {
+async fn bootstrap(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, StartError> {
     let settings = ReplicaSettings::new(group, [NODE]);
     let started = host.start_replica(settings, Limits::default(), Sum::default());
     started.await
@@ -72,7 +72,7 @@ async fn found(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, StartEr
 async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended() {
     let alone = Alone::new();
     let host = alone.host().await;
-    let replica = found(&host, GROUP).await.unwrap();
+    let replica = bootstrap(&host, GROUP).await.unwrap();
     replica.wait_until_ready().await.unwrap();
     replica.shutdown().await.unwrap();
 
@@ -82,7 +82,7 @@ async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended
         ended = host.remove(GROUP) => panic!("{ended:?}"),
         () = waits => {}
     }
-    let early = found(&host, GROUP).await;
+    let early = bootstrap(&host, GROUP).await;
     assert!(
         matches!(early, Err(StartError::Running { .. })),
         "{early:?}"
@@ -90,7 +90,7 @@ async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended
 
     alone.files.release();
     until("the group is gone", || host.groups().is_empty()).await;
-    let late = found(&host, GROUP).await;
+    let late = bootstrap(&host, GROUP).await;
     assert!(matches!(late, Err(StartError::Removed { .. })), "{late:?}");
     host.shutdown().await;
 }
@@ -100,7 +100,7 @@ async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended
 async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
     let alone = Alone::new();
     let host = alone.host().await;
-    let replica = found(&host, GROUP).await.unwrap();
+    let replica = bootstrap(&host, GROUP).await.unwrap();
     replica.wait_until_ready().await.unwrap();
     replica.shutdown().await.unwrap();
     host.remove(GROUP).await.unwrap();
@@ -112,13 +112,13 @@ async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
         let settings = ReplicaSettings::<Raft>::joining(GROUP, [NodeId(2)]);
         host.start_replica(settings, Limits::default(), Sum::default())
     };
-    for refused in [found(&host, GROUP).await, joining().await] {
+    for refused in [bootstrap(&host, GROUP).await, joining().await] {
         let why = refused.unwrap_err().to_string();
         assert!(why.contains("groups/7/founding is missing"), "{why}");
     }
     // The remedy that the error names.
     host.remove(GROUP).await.unwrap();
-    let founder = found(&host, GROUP).await;
+    let founder = bootstrap(&host, GROUP).await;
     assert!(
         matches!(founder, Err(StartError::Removed { .. })),
         "{founder:?}"
@@ -128,13 +128,13 @@ async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_was_shut_down_starts_again_at_once() {
+async fn a_replica_that_was_shut_down_starts_again_immediately() {
     let alone = Alone::new();
     let host = alone.host().await;
     // Spawn a task, which may run before any other task learns that the replica has stopped.
     let again = tokio::spawn(async move {
         for _ in 0..100 {
-            let replica = found(&host, GROUP).await.unwrap();
+            let replica = bootstrap(&host, GROUP).await.unwrap();
             replica.shutdown().await.unwrap();
         }
         host.shutdown().await;
@@ -149,13 +149,13 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
     alone.files.hold(GROUP.0);
     let starting = tokio::spawn({
         let host = host.clone();
-        async move { found(&host, GROUP).await.map(drop) }
+        async move { bootstrap(&host, GROUP).await.map(drop) }
     });
     until("the disk is waited for", || alone.files.is_waited_for()).await;
 
     let mut shutdown = pin!(host.clone().shutdown());
     assert!(shutdown.as_mut().now_or_never().is_none(), "it waits");
-    let late = found(&host, GroupId(8)).await;
+    let late = bootstrap(&host, GroupId(8)).await;
     assert!(
         matches!(late, Err(StartError::ShuttingDown { .. })),
         "{late:?}"
@@ -177,7 +177,7 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
 async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left() {
     let alone = Alone::new();
     let host = alone.host().await;
-    let replica = found(&host, GROUP).await.unwrap();
+    let replica = bootstrap(&host, GROUP).await.unwrap();
     let clone = host.clone();
     host.shutdown().await;
     alone.host().await.shutdown().await;
@@ -199,7 +199,7 @@ async fn snapshots_that_a_removal_has_left_are_deleted_later() {
         fs::read_dir(alone.snapshots(group)).unwrap().count()
     });
     for group in [GROUP, other] {
-        let replica = found(&host, group).await.unwrap();
+        let replica = bootstrap(&host, group).await.unwrap();
         replica.wait_until_ready().await.unwrap();
         replica.shutdown().await.unwrap();
         fs::write(alone.snapshots(group).join("one.snapshot"), "").unwrap();

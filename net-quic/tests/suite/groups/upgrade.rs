@@ -1,6 +1,6 @@
 //! A single-group node becomes a host, and a client of the previous release keeps working.
 
-use super::hosts::{FOUNDERS, Hosts, Sum, add};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add};
 use crate::cluster::{PATIENCE, until};
 use consensus_core::{GroupId, Lsn, NodeId, service::replicated_log::Limits};
 use net_quic::{
@@ -37,8 +37,8 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         node.shutdown().await.unwrap();
         hosts.start_host(id).await;
         let found = hosts.hosts[&id].groups();
-        assert_eq!(found[0].founders.as_deref(), Some(&FOUNDERS[..]));
-        let settings = ReplicaSettings::new(GroupId(0), FOUNDERS);
+        assert_eq!(found[0].founders.as_deref(), Some(&INITIAL_MEMBERS[..]));
+        let settings = ReplicaSettings::new(GroupId(0), INITIAL_MEMBERS);
         hosts.try_start(id, settings).await.unwrap();
         assert_eq!(add(&mut session, 1).await, 1 + u64::from(id));
     }
@@ -58,15 +58,15 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         why.contains("1 more groups, the first of which is 1"),
         "{why}"
     );
-    let refused = || {
+    let rejected = || {
         let survivor = Survivor::read::<Raft>(&hosts.data(1));
         let why = survivor.unwrap_err().to_string();
         assert!(why.contains("1 more groups"), "{why}");
     };
-    refused();
+    rejected();
     // A copy without subdirectories.
     fs::remove_dir_all(hosts.data(1).join("groups")).unwrap();
-    refused();
+    rejected();
     let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
     let why = started.await.unwrap_err().to_string();
     assert!(why.contains("groups/1/founding is missing"), "{why}");

@@ -227,7 +227,7 @@ fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
 }
 
 #[test]
-fn answers_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
+fn responses_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
     let test = OnDisk::test(Some(DiskBug::StaleRead)).with_copies();
     let found = (0..100).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = found.expect("it survives 100 seeds");

@@ -3,10 +3,7 @@
 use super::group::{Group, Slots, in_virtual_time, until};
 use consensus_core::{NodeId, platform::wall_clock};
 use raft::Raft;
-use std::{
-    fs,
-    time::{Duration, SystemTime},
-};
+use std::{fs, time::Duration};
 
 /// They pick up renewed certificates from their directory without a restart.
 #[test]
@@ -31,7 +28,10 @@ fn nodes_and_clients_outlive_their_certificates() {
         let mut session = group.session().await;
         assert_eq!(session.call("a").await.unwrap(), "a");
         fs::rename(&away, &key).unwrap();
-        until("the first certificates have ended", || wall_clock() > ended).await;
+        until("the first certificates have expired", || {
+            wall_clock() > ended
+        })
+        .await;
         assert_eq!(session.call("b").await.unwrap(), "b");
     });
 }

@@ -8,9 +8,9 @@ use consensus_core::{
     service::{Answer, key_value::KeyValue, replicated_log::Limits},
 };
 
-/// RF-54 on real nodes: once a client has the answer to its write, every node shows what was written.
+/// RF-54 on real nodes: once a write is acknowledged, a read at any node returns its value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rf54_every_node_shows_what_was_written_before() {
+async fn rf54_every_node_returns_the_latest_acknowledged_write() {
     let group = Group::new();
     let limits = Limits {
         reads_anywhere: true,

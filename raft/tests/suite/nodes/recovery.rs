@@ -1,5 +1,6 @@
 //! Backups of a running group, and new groups bootstrapped from them or from a survivor's disk.
 
+use super::group::in_virtual_time;
 use bytes::Bytes;
 use consensus_core::{ClientId, Index, NodeId, Sequence, StateMachine, service::Answer};
 use net_quic::{
@@ -10,8 +11,9 @@ use net_quic::{
     recovery::{self, Survivor},
 };
 use raft::Raft;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const CUSTOMER: ClientId = ClientId(77);
@@ -81,58 +83,61 @@ async fn goes_on(cluster: &ClusterDir, size: usize, done: u64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_goes_on_from_a_backup_and_from_a_survivor_and_does_nothing_twice() {
-    let directory = TempDir::new().unwrap();
-    let places_before = free_addresses(3);
-    let old = ClusterDir::open_or_create(&directory.path().join("old"), &places_before).unwrap();
-    let nodes = start(&old, 3).await;
-    let client = old.client().unwrap();
-    call(&client, 0, b"").await;
-    for number in 1..=20 {
-        assert_eq!(call(&client, number, b"add").await, number);
-    }
-    // A backup by an operator, over the network.
-    let identity = old.identity(Role::Operator).unwrap();
-    let members = (1..).map(NodeId).zip(places_before).collect();
-    let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
-    let file = directory.path().join("afar.backup");
-    let taken = operator.backup(&file, &BackupOptions::default()).await;
-    assert_eq!(Backup::verify(&file).unwrap(), taken.unwrap());
-    assert!(
-        client
-            .backup(&file, &BackupOptions::default())
+#[test]
+fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() {
+    in_virtual_time(async {
+        let directory = TempDir::new().unwrap();
+        let places_before = free_addresses(3);
+        let old =
+            ClusterDir::open_or_create(&directory.path().join("old"), &places_before).unwrap();
+        let nodes = start(&old, 3).await;
+        let client = old.client().unwrap();
+        call(&client, 0, b"").await;
+        for number in 1..=20 {
+            assert_eq!(call(&client, number, b"add").await, number);
+        }
+        // A backup by an operator, over the network.
+        let identity = old.identity(Role::Operator).unwrap();
+        let members = (1..).map(NodeId).zip(places_before).collect();
+        let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
+        let file = directory.path().join("afar.backup");
+        let taken = operator.backup(&file, &BackupOptions::default()).await;
+        assert_eq!(Backup::verify(&file).unwrap(), taken.unwrap());
+        assert!(
+            client
+                .backup(&file, &BackupOptions::default())
+                .await
+                .is_err()
+        );
+
+        // Entries after the snapshot that this leaves behind.
+        let local = nodes[0]
+            .backup(&directory.path().join("local.backup"))
             .await
-            .is_err()
-    );
+            .unwrap();
+        assert!(local.manifest().index >= Index(1));
+        for number in 21..=30 {
+            assert_eq!(call(&client, number, b"add").await, number);
+        }
+        let running = Survivor::read::<Raft>(&old.data(NodeId(1)));
+        assert!(running.is_err(), "a node that runs is no survivor");
+        for node in nodes {
+            node.shutdown().await.unwrap();
+        }
 
-    // Entries after the snapshot that this leaves behind.
-    let local = nodes[0]
-        .backup(&directory.path().join("local.backup"))
-        .await
-        .unwrap();
-    assert!(local.manifest().index >= Index(1));
-    for number in 21..=30 {
-        assert_eq!(call(&client, number, b"add").await, number);
-    }
-    let running = Survivor::read::<Raft>(&old.data(NodeId(1)));
-    assert!(running.is_err(), "a node that runs is no survivor");
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
+        let backup = Backup::verify(&file).unwrap();
+        for size in [1, 3, 5] {
+            let dir = directory.path().join(format!("restored-{size}"));
+            let cluster = recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).unwrap();
+            goes_on(&cluster, size, 20).await;
+            assert!(recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).is_err());
+        }
 
-    let backup = Backup::verify(&file).unwrap();
-    for size in [1, 3, 5] {
-        let dir = directory.path().join(format!("restored-{size}"));
-        let cluster = recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).unwrap();
-        goes_on(&cluster, size, 20).await;
-        assert!(recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).is_err());
-    }
-
-    let read = |node| Survivor::read::<Raft>(&old.data(NodeId(node))).unwrap();
-    let survivors = [read(1), read(2), read(3)];
-    let best = Survivor::best(&survivors).unwrap();
-    let dir = directory.path().join("recovered");
-    let cluster = recovery::recover::<Raft>(best, &dir, &free_addresses(3)).unwrap();
-    goes_on(&cluster, 3, 30).await;
+        let read = |node| Survivor::read::<Raft>(&old.data(NodeId(node))).unwrap();
+        let survivors = [read(1), read(2), read(3)];
+        let best = Survivor::best(&survivors).unwrap();
+        let dir = directory.path().join("recovered");
+        let cluster = recovery::recover::<Raft>(best, &dir, &free_addresses(3)).unwrap();
+        goes_on(&cluster, 3, 30).await;
+    });
 }

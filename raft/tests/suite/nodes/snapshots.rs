@@ -20,8 +20,8 @@ fn same(one: &Slots, other: &Slots) -> bool {
     *one.0.lock().unwrap() == *other.0.lock().unwrap()
 }
 
-/// RF-8x on real nodes: what a follower missed is gone from every log, and it catches up all the same,
-/// votes with the others afterwards, and starts again from what it was sent.
+/// RF-8x on real nodes: the entries that a follower missed are compacted in every log. It still
+/// catches up, forms a quorum with another node, and restarts from the received snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     let group = Group::new();
@@ -102,13 +102,13 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
 
 /// RF-85: a transfer that is cut off goes on where it was, and meanwhile no other node is elected.
 #[test]
-fn a_transfer_that_is_cut_off_goes_on_where_it_was() {
+fn an_interrupted_transfer_resumes_at_its_offset() {
     in_virtual_time(async {
         let slow = |settings: &mut Settings<Raft>| {
             settings.limits.snapshot_bytes_per_second = 256 << 10;
             settings.limits.idle_timeout = Duration::from_secs(2);
             settings.limits.keep_alive = Duration::from_millis(400);
-            // A busy machine is no reason for an election.
+            // The lost connections must not cause an election.
             settings.protocol.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
         };
         let group = Group::new();

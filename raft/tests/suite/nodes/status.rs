@@ -1,4 +1,4 @@
-//! What a real node reports to its user, and when.
+//! The status and notifications of a real node.
 
 use super::group::{Group, Slots, TIMEOUT, until};
 use consensus_core::{
@@ -229,7 +229,7 @@ async fn a_leader_whose_disk_hangs_gives_way() {
 
 /// Backpressure is a rejection after which the caller can wait for room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_queue_is_refused_and_has_room_again() {
+async fn a_full_queue_is_rejected_and_has_room_again() {
     let group = Group::new();
     let slots: [Slots; 2] = Default::default();
     let mut nodes = Vec::new();
@@ -254,15 +254,15 @@ async fn a_full_queue_is_refused_and_has_room_again() {
     let calls: Vec<_> = (1..=2000u64)
         .map(|number| handle.call(client, Sequence(number), bytes::Bytes::from_static(b"x")))
         .collect();
-    let mut refused = 0;
+    let mut rejected = 0;
     for call in calls {
         match call.await {
-            Answer::Refused(Refusal::Busy) => refused += 1,
+            Answer::Refused(Refusal::Busy) => rejected += 1,
             Answer::Done(_) => {}
             other => panic!("{other:?}"),
         }
     }
-    assert!(refused > 0, "two places took two thousand calls");
+    assert!(rejected > 0, "two places took two thousand calls");
     handle.room().await;
     let done = handle.call(client, Sequence(2001), bytes::Bytes::from_static(b"y"));
     assert!(matches!(done.await, Answer::Done(_)));

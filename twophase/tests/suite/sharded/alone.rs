@@ -69,9 +69,9 @@ fn a_long_state_never_holds_the_disk_for_long() {
     }
 }
 
-/// It could keep no value but the empty one, and would refuse each as too large.
+/// It could store only empty values, and would reject any other as too large.
 #[test]
-fn a_store_without_room_for_a_value_is_refused() {
+fn a_store_without_room_for_a_value_is_rejected() {
     let members = Members::new([NodeId(1)]).expect("one machine");
     let check = |read_bytes_max| {
         let mut options = ShardOptions::default();
@@ -95,8 +95,8 @@ fn a_machine_does_not_start_with_another_number_of_shards() {
     let mut machine = Machine::start(&options(3), 1, Vec::new()).expect("an empty disk");
     machine.run();
     for shards in [1, 2, 4, 8] {
-        let refused = Machine::start(&options(shards), 2, machine.crashed()).map(|_| ());
-        let reason = refused.expect_err("other shards").reason;
+        let rejected = Machine::start(&options(shards), 2, machine.crashed()).map(|_| ());
+        let reason = rejected.expect_err("other shards").reason;
         assert!(reason.contains("number of shards"), "{reason}");
     }
     assert!(Machine::start(&options(3), 2, machine.crashed()).is_ok());

@@ -89,17 +89,17 @@ impl Cluster {
         id
     }
 
-    /// Steps until the call has an answer.
+    /// Steps until the call has a response.
     pub(super) fn answer(&mut self, id: CallId) -> (Time, Outcome) {
         let limit = self.world.now() + Duration::from_secs(20);
         while !self.answers.contains_key(&id) {
-            assert!(self.world.now() < limit, "no answer in 20 s");
+            assert!(self.world.now() < limit, "no response in 20 s");
             self.step();
         }
         self.answers[&id].clone()
     }
 
-    /// The values that a read has found, once it has its answer.
+    /// The values that a read has found, once it has its response.
     pub(super) fn held(&mut self, read: CallId) -> Vec<i64> {
         let (_, Outcome::Values { items }) = self.answer(read) else {
             panic!("no values");

@@ -1,4 +1,5 @@
-//! Consistent cuts, of which backups are made: what a scan finds, and what a cut costs other transactions.
+//! Consistent cuts, from which backups are made: the results of a scan, and a cut's cost for other
+//! transactions.
 
 use super::{
     ShardOptions, Shards,
@@ -26,8 +27,8 @@ struct Scan {
     found: BTreeMap<Bytes, Item>,
 }
 
-/// The usual workload, in which client 0 makes cuts and scans them a few keys at a time. What it finds is checked as a read of all
-/// keys that began and ended with the cut.
+/// The usual workload, in which client 0 makes cuts and scans them a few keys at a time. The result
+/// is checked as a read of all keys that began and ended with the cut.
 #[derive(Default)]
 struct Scanning {
     history: ListAppend,
@@ -109,7 +110,7 @@ impl Workload for Scanning {
                 }
             }
             (Ok(Outcome::Refused { .. }), _) => self.give_up(now),
-            (other, _) => panic!("no answer to a cut or a scan: {other:?}"),
+            (other, _) => panic!("no response to a cut or a scan: {other:?}"),
         }
     }
 
@@ -239,7 +240,7 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     assert!(timeout / 4 < waited && waited < timeout, "{waited:?}");
 }
 
-/// Each copy of the question would be answered with the whole page.
+/// Each retransmitted query would return the whole page.
 #[test]
 fn a_long_page_is_not_asked_for_again_while_it_may_be_on_its_way() {
     let messages = |delay| {

@@ -11,15 +11,15 @@ fn commands_of_the_example_that_are_repeated_destroy_nothing() {
 
     let moved = ask("move ann bob 50 rent").unwrap();
     assert!(moved.starts_with("committed"), "{moved}");
-    let refused = ask("move ann bob 5 rent").unwrap_err();
+    let rejected = ask("move ann bob 5 rent").unwrap_err();
     assert!(
-        refused.contains("rent was moved before: ann bob 50"),
-        "{refused}"
+        rejected.contains("rent was moved before: ann bob 50"),
+        "{rejected}"
     );
-    let refused = ask("move ann bob 50 food").unwrap_err();
-    assert!(refused.contains("below zero"), "{refused}");
+    let rejected = ask("move ann bob 50 food").unwrap_err();
+    assert!(rejected.contains("below zero"), "{rejected}");
 
-    let refused = ask("rename ann bob").unwrap_err();
-    assert!(refused.contains("bob has a value already"), "{refused}");
+    let rejected = ask("rename ann bob").unwrap_err();
+    assert!(rejected.contains("bob has a value already"), "{rejected}");
     assert_eq!(ask("get ann bob"), Ok("ann = 20\nbob = 80".into()));
 }

@@ -12,7 +12,7 @@ pub(super) type Message = <Shards as Protocol>::Message;
 pub(super) type Record = <Shards as Protocol>::Record;
 type Timer = <Shards as Protocol>::Timer;
 
-/// What the machine has told.
+/// The machine's output.
 #[derive(Default)]
 pub(super) struct Told {
     pub(super) messages: Vec<(NodeId, Message)>,
@@ -145,7 +145,7 @@ impl Machine {
         }
     }
 
-    /// Steps until an event answers the question.
+    /// Steps until an event responds to the query.
     fn until<T>(&mut self, what: &str, is: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..10_000 {
             if let Some(found) = mem::take(&mut self.told.events).iter().find_map(&is) {
@@ -173,7 +173,7 @@ impl Machine {
         })
     }
 
-    /// What its log holds after a crash now.
+    /// The records that would survive a crash now.
     pub(super) fn crashed(&self) -> Vec<(Lsn, Record)> {
         let durable = self.told.released..=self.gate.durable();
         let records = self.disk.iter();

@@ -56,9 +56,9 @@ fn a_read_around_a_transfer_sees_all_of_it() {
     assert_eq!(read_around_a_transfer(&ShardOptions::default()), [7, 13]);
 }
 
-/// Each of its rounds finds other versions, and so would a transaction that expects what they have found.
+/// Each of its rounds finds other versions, and so would a transaction that expects those versions.
 #[test]
-fn a_read_is_answered_while_others_write_without_a_pause() {
+fn a_read_completes_while_others_write_without_a_pause() {
     let (mut cluster, [first, second, reader]) = led_apart(&ShardOptions::default());
     let keys = keys();
     let read = cluster.call(
@@ -95,7 +95,7 @@ fn a_read_is_answered_while_others_write_without_a_pause() {
 }
 
 #[test]
-fn a_value_that_nobody_could_read_is_refused() {
+fn a_value_that_nobody_could_read_is_rejected() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
     let [key, ..] = keys();
     let append = |value: Bytes| Operation::Transact {
@@ -110,9 +110,9 @@ fn a_value_that_nobody_could_read_is_refused() {
         cluster.answer(written).1,
         Outcome::Committed { .. }
     ));
-    let refused = cluster.call(0, 2, &append("y".into()));
+    let rejected = cluster.call(0, 2, &append("y".into()));
     let reason = refusal::TOO_LARGE.into();
-    assert_eq!(cluster.answer(refused).1, Outcome::Refused { reason });
+    assert_eq!(cluster.answer(rejected).1, Outcome::Refused { reason });
     let read = cluster.call(1, 3, &Operation::Read { keys: vec![key] });
     let (_, Outcome::Values { items }) = cluster.answer(read) else {
         panic!("it can be read");
@@ -125,7 +125,7 @@ fn a_value_that_nobody_could_read_is_refused() {
 
 /// A transport drops longer messages, and the read would be tried again until its time is up.
 #[test]
-fn a_read_that_no_message_has_room_for_is_refused() {
+fn a_read_that_no_message_has_room_for_is_rejected() {
     let options = Shards::within(ShardOptions::default(), 1 << 20);
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     let keys = (0..).map(|number| Bytes::from(format!("long {number}")));
@@ -155,7 +155,7 @@ fn a_read_that_no_message_has_room_for_is_refused() {
     assert_eq!(cluster.answer(written).1, Outcome::Refused { reason });
 }
 
-/// Its metrics and `/readyz` show it: a part of the store does not answer.
+/// Its metrics and `/readyz` show it: a part of the store does not respond.
 #[test]
 fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
     let options = ShardOptions {
@@ -174,7 +174,7 @@ fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
     assert_eq!(leaders(&cluster), [None, None]);
 }
 
-/// Questions are repeated before the first answer can be there.
+/// Queries are retransmitted before the first response can arrive.
 #[test]
 fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     let (mut cluster, [first, second, reader]) = led_apart(&ShardOptions::default());
@@ -190,9 +190,9 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     assert_eq!(cluster.held(read), [1, 2]);
 }
 
-/// Its machine asks again before the first answer can be there.
+/// Its machine retransmits before the first response can arrive.
 #[test]
-fn a_write_without_a_session_is_carried_out_once_over_a_long_link() {
+fn a_write_without_a_session_is_executed_once_over_a_long_link() {
     let (mut cluster, [first, _, caller]) = led_apart(&ShardOptions::default());
     cluster.world.distance(node(caller), node(first), LONG * 3);
     cluster.world.distance(node(first), node(caller), LONG * 3);
@@ -250,7 +250,7 @@ fn transact_around_a_cut(cuts: &[(usize, usize)]) {
 }
 
 #[test]
-fn leaders_that_do_not_reach_each_other_go_on_by_way_of_a_third_machine() {
+fn leaders_that_do_not_reach_each_other_continue_by_way_of_a_third_machine() {
     transact_around_a_cut(&[(0, 1), (1, 0)]);
 }
 
@@ -260,13 +260,13 @@ fn a_link_that_is_cut_in_one_direction_is_gone_around_as_well() {
     transact_around_a_cut(&[(0, 1)]);
 }
 
-/// Two transactions on the first two shards, each of which reads what the other writes. The third
-/// shard coordinates both, and their requests reach the two shards in opposite order. Returns how
-/// many committed.
+/// Two transactions on the first two shards, each of which reads the key that the other writes. The
+/// third shard coordinates both, and their requests reach the two shards in opposite order. Returns
+/// how many committed.
 fn write_skew(options: &ShardOptions) -> usize {
     let (mut cluster, [first, second, third]) = led_apart(options);
     let [one, other, _] = keys();
-    // What was never written has the version that a read shows.
+    // A key that was never written has the version that a read returns.
     let keys = vec![one.clone(), other.clone()];
     let read = cluster.call(third, 1, &Operation::Read { keys });
     let (_, Outcome::Values { items }) = cluster.answer(read) else {
@@ -305,7 +305,7 @@ fn write_skew(options: &ShardOptions) -> usize {
 }
 
 #[test]
-fn two_transactions_do_not_both_miss_what_the_other_writes() {
+fn two_transactions_do_not_both_miss_each_others_writes() {
     assert!(write_skew(&ShardOptions::default()) < 2);
 }
 

@@ -7,7 +7,7 @@ mod example;
 mod machine;
 mod meetings;
 mod operator;
-mod rest;
+mod quiescence;
 mod slow_link;
 mod snapshot_membership;
 
@@ -84,7 +84,8 @@ fn machines_may_be_readmitted_under_faults() {
         .filter(|named| *named != SEEDS)
         .unwrap_or(0..20);
     sim::hold_readmitted::<Shards>(seeds, &|_, _| {}, rests, workload);
-    // A machine restored a snapshot that named an earlier disk of its leader, and refused that from then on.
+    // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
+    // rejected that leader from then on.
     sim::hold_readmitted::<Shards>(250..251, &|_, _| {}, rests, workload);
 }
 

@@ -27,7 +27,7 @@ struct Network {
     /// By arrival: from, to, and the message.
     flights: BTreeMap<(Time, usize), (NodeId, NodeId, Message)>,
     sent: usize,
-    /// When each slow link has sent what it has.
+    /// When each slow link becomes idle.
     free: BTreeMap<(NodeId, NodeId), Time>,
     /// The parts of snapshots that were sent: where each begins, and its length.
     parts: Vec<(u64, usize)>,

@@ -45,7 +45,7 @@ fn an_idle_group_costs_next_to_nothing() {
 /// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
 /// healed core, and linearizability.
 #[test]
-fn groups_that_rest_keep_every_promise_under_faults() {
+fn quiescent_groups_keep_every_promise_under_faults() {
     let (rests, wakes) = (Rc::new(Cell::new(0_u64)), Rc::new(Cell::new(0_u64)));
     for seed in 0..400_u64 {
         let prepare: fn(&mut Raft) = match seed % 3 {
@@ -86,7 +86,7 @@ fn groups_that_rest_keep_every_promise_under_faults() {
         );
     }
     let counts = (rests.get(), wakes.get());
-    println!("leaders went to rest and woke: {counts:?}");
+    println!("leaders quiesced and woke: {counts:?}");
     assert!(counts.0 > 1_000 && counts.1 > 1_000, "{counts:?}");
 }
 
@@ -161,7 +161,7 @@ fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
 
 #[cfg(feature = "faults")]
 #[test]
-fn a_leader_that_rests_alone_is_found() {
+fn a_leader_that_quiesces_alone_is_found() {
     let alone = idle(Some(|raft| {
         raft.may_rest(10);
         raft.rest_alone();

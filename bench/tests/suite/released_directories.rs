@@ -1,8 +1,8 @@
 //! Data upgrade: directories written by the first release open without loss, and the cluster keeps
 //! working.
 //!
-//! `released_folders/folders.tar.gz` holds a group of three nodes for each protocol, with its
-//! certificates. `released_folders/make.rs` is the program that made them.
+//! `released_directories/folders.tar.gz` holds a group of three nodes for each protocol, with its
+//! certificates. `released_directories/make.rs` is the program that made them.
 
 #![allow(clippy::unwrap_used)]
 
@@ -32,7 +32,7 @@ impl Group {
     /// Unpacks the files of one group. `tar` writes a header of 512 bytes before each file, and pads the file
     /// to the next multiple of 512.
     fn unpack(name: &str) -> Self {
-        let packed = include_bytes!("released_folders/folders.tar.gz");
+        let packed = include_bytes!("released_directories/folders.tar.gz");
         let mut tar = Vec::new();
         GzDecoder::new(&packed[..]).read_to_end(&mut tar).unwrap();
         let group = Self(TempDir::new().unwrap());
@@ -96,7 +96,7 @@ impl Group {
 }
 
 /// Every key has the value that the release acknowledged last; then each is written again.
-async fn values_are_there_and_go_on(client: &Client, run: u64) {
+async fn values_are_there_and_continue(client: &Client, run: u64) {
     let id = ClientId(u128::from(run) + 100);
     let mut sequence = 0;
     ask(client, id, 0, Bytes::new()).await;
@@ -137,7 +137,7 @@ async fn values_open_whole<A: Runnable>() {
     }
     for (run, ids) in [[1, 2], [2, 3], [1, 3]].iter().enumerate() {
         let (nodes, client) = group.run::<A>(ids).await;
-        values_are_there_and_go_on(&client, run as u64).await;
+        values_are_there_and_continue(&client, run as u64).await;
         for node in nodes {
             node.shutdown().await.unwrap();
         }
@@ -160,7 +160,7 @@ async fn values_open_whole<A: Runnable>() {
             "it has met both others: {founding:?}"
         );
     }
-    // Started alone, node 1 is refused, or knows from its log that it has peers.
+    // Started alone, node 1 is rejected, or knows from its log that it has peers.
     match group.start::<A>(1, &[1]).await {
         Err(error) => assert!(matches!(error, StartError::OtherFounders { .. }), "{error}"),
         Ok(alone) => {
@@ -186,7 +186,7 @@ async fn a_paxos_groups_directories_open_whole() {
     values_open_whole::<paxos::Paxos>().await;
 }
 
-/// Every node holds exactly what was committed, and new transactions can be committed.
+/// Every node holds exactly the committed transactions, and new ones can be committed.
 async fn holdings_open_whole<A: Runnable>() {
     let group = Group::unpack(<A as Algorithm>::NAME);
     let (nodes, client) = group.run::<A>(&[1, 2, 3]).await;
@@ -220,7 +220,7 @@ async fn directories_of_three_phase_commit_open_whole() {
 async fn a_directory_whose_log_contains_a_membership_keeps_that() {
     let group = Group::unpack("raft-changed");
     let (nodes, client) = group.run::<raft::Raft>(&[1, 2, 4]).await;
-    values_are_there_and_go_on(&client, 0).await;
+    values_are_there_and_continue(&client, 0).await;
     for node in nodes {
         node.shutdown().await.unwrap();
     }

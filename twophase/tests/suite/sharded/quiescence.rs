@@ -22,7 +22,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What three machines with three shards do in ten minutes without requests.
+/// The activity of three machines with three shards in ten minutes without requests.
 fn idle(prepare: Option<fn(&mut Shards)>) -> Idle {
     let laboratory = Laboratory::<ShardOptions> {
         settle: MINUTE,
@@ -49,7 +49,7 @@ fn idle_shards_cost_next_to_nothing() {
 }
 
 #[test]
-fn shards_that_rest_are_strictly_serializable() {
+fn quiescent_shards_are_strictly_serializable() {
     for seed in 0..60 {
         let prepare: fn(&mut Shards) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
@@ -68,7 +68,7 @@ fn shards_that_rest_are_strictly_serializable() {
 }
 
 #[test]
-fn shards_at_rest_serve_although_a_machine_is_lost() {
+fn quiescent_shards_serve_although_a_machine_is_lost() {
     for victim in 0..3 {
         let options = ShardOptions::default();
         let rests: fn(&mut Shards) = |machine| machine.may_rest(2);
@@ -158,9 +158,9 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
         let asked = requests.contains(&Request::HandOver);
         (asked, std::mem::take(&mut out.answers))
     };
-    let refused = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
+    let rejected = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
     let nothing = ask(&mut service, 1, None);
-    assert_eq!(nothing, (false, refused(1, Refusal::NotLeader(None))));
+    assert_eq!(nothing, (false, rejected(1, Refusal::NotLeader(None))));
     let hosting = Event::Hosting {
         shard: NodeId(2),
         run: Some(Boot(1)),
@@ -173,5 +173,5 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
     let handed = ask(&mut service, 2, Some(Event::HandedOver { leader }));
     assert_eq!(handed, (true, done));
     let failed = ask(&mut service, 3, Some(Event::HandedOver { leader: None }));
-    assert_eq!(failed, (true, refused(3, Refusal::TransferFailed)));
+    assert_eq!(failed, (true, rejected(3, Refusal::TransferFailed)));
 }

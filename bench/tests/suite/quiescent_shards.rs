@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 type Machines = BTreeMap<NodeId, RunningNode<OverShards>>;
 
 /// Waits until no machine sends any more.
-async fn rest(machines: &Machines) {
+async fn until_quiescent(machines: &Machines) {
     let sent = || -> u64 {
         let counts = machines.values().map(|node| node.counts().messages_sent);
         counts.sum()
@@ -34,7 +34,7 @@ async fn rest(machines: &Machines) {
             }
         }
     });
-    rested.await.expect("the shards come to rest");
+    rested.await.expect("the shards quiesce");
 }
 
 /// Adds one to a number in the first shard.
@@ -51,7 +51,7 @@ async fn add(client: &Client) {
 
 /// Connections outlast this test, so only liveness probes reveal the failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shard_at_rest_gets_another_leader_when_its_machine_is_lost() {
+async fn a_quiescent_shard_gets_another_leader_when_its_machine_is_lost() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let (mut machines, mut links) = (Machines::new(), BTreeMap::new());
     for id in [1, 2, 3].map(NodeId) {
@@ -69,7 +69,7 @@ async fn a_shard_at_rest_gets_another_leader_when_its_machine_is_lost() {
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
     add(&connect(addresses.clone()).unwrap()).await;
-    rest(&machines).await;
+    until_quiescent(&machines).await;
 
     let leader = machines.values().find_map(|node| node.status().leader);
     let lost = leader.unwrap();

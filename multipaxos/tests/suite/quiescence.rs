@@ -41,7 +41,7 @@ fn an_idle_group_costs_next_to_nothing() {
 /// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
 /// healed core, and linearizability.
 #[test]
-fn groups_that_rest_keep_every_promise_under_faults() {
+fn quiescent_groups_keep_every_promise_under_faults() {
     let rests = Rc::new(Cell::new(0_u64));
     for seed in 0..400 {
         let prepare: fn(&mut MultiPaxos) = match seed % 3 {
@@ -69,7 +69,7 @@ fn groups_that_rest_keep_every_promise_under_faults() {
             outcome.drawn
         );
     }
-    println!("leaders went to rest {} times", rests.get());
+    println!("leaders quiesced {} times", rests.get());
     assert!(rests.get() > 1_000, "{}", rests.get());
 }
 
@@ -83,7 +83,7 @@ fn serve(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
     })
 }
 
-fn everybody_rests(state: &State<MultiPaxos>) -> bool {
+fn all_are_quiescent(state: &State<MultiPaxos>) -> bool {
     state.nodes().all(|(_, node)| node.protocol().is_resting())
 }
 
@@ -110,7 +110,7 @@ fn explore(begins: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
         .after_loss("who lost its leader can elect", |state, lost| {
             serve(state, Some(lost))
         })
-        .sometimes("everybody rests", everybody_rests)
+        .sometimes("everybody rests", all_are_quiescent)
         .sometimes("x is chosen", |state| state.told().next().is_some())
         .explore()
 }
@@ -122,7 +122,7 @@ fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
 
 #[test]
 fn no_order_of_reports_and_messages_leaves_a_group_asleep() {
-    explore(everybody_rests, 1).assert_complete("waking", 10_000, &[]);
+    explore(all_are_quiescent, 1).assert_complete("waking", 10_000, &[]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn groups_that_fail_together_with_their_machines_keep_every_promise() {
 
 /// It would write nothing, and so lead forever while it rejects every call.
 #[test]
-fn a_leader_at_rest_whose_disk_is_full_hands_over() {
+fn a_quiescent_leader_whose_disk_is_full_hands_over() {
     let settings = Settings {
         faults: vec![FaultKind::Enospc],
         operations: 8,

@@ -160,7 +160,7 @@ async fn transfers<A: Runnable>(name: &str, options: A::Options) {
 }
 
 #[tokio::test]
-async fn folders_are_written() {
+async fn directories_are_written() {
     let mut raft = raft::Options::default();
     (raft.snapshot_bytes, raft.keep_bytes) = (4000, 0);
     let mut multipaxos = multipaxos::Options::default();
