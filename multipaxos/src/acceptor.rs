@@ -1,7 +1,7 @@
 //! The acceptor: phase 2 [Lamport01 §2.2], in any order of slots.
 
 use crate::{message::Message, node::MultiPaxos, record::Record};
-use consensus_core::{Ballot, Effects, Index, NodeId, Time, log::Run};
+use consensus_core::{Ballot, Effects, Index, NodeId, Since, Time, log::Run};
 
 impl MultiPaxos {
     /// Whether to accept a message from the leader of `ballot`. Promises a higher ballot first, and
@@ -85,6 +85,9 @@ impl MultiPaxos {
             run: rest.clone(),
         });
         self.marks.wrote(lsn, last);
+        if self.slots.conflicts_with(&rest) {
+            self.overwrite_record = Since::new(lsn, effects.durable());
+        }
         self.slots.put_written(ballot, rest, lsn);
     }
 

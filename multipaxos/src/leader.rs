@@ -13,7 +13,7 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use consensus_core::{
-    Early, Effects, Epoch, Index, Lsn, NodeId, Time, Token, Unsynced,
+    Early, Effects, Epoch, Index, Lsn, NodeId, Since, Time, Token, Unsynced,
     contract::replicated_log::{Event, Membership, Reason},
     log::{Commands, EntryKind, Place, Run},
     rest::LeaderRest,
@@ -275,6 +275,9 @@ impl MultiPaxos {
         if run.kind() == EntryKind::Membership {
             leader.change = run.last();
             self.own_change = run.last();
+        }
+        if self.slots.conflicts_with(&run) {
+            self.overwrite_record = Since::new(lsn, effects.durable());
         }
         self.slots.put_written(ballot, run, lsn);
     }

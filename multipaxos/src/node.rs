@@ -74,6 +74,8 @@ pub struct MultiPaxos {
     pub(crate) chosen: Index,
     /// Highest slot delivered to the application.
     pub(crate) delivered_index: Index,
+    /// The last record that replaced a slot's value with another, and whether it is durable.
+    pub(crate) overwrite_record: Since,
     /// The value of `chosen` that was last written to the log.
     pub(crate) chosen_recorded: Index,
     /// The chosen index announced by the owner of the promised ballot.
@@ -272,6 +274,7 @@ impl MultiPaxos {
     #[inline]
     fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
         self.promise_record.settle(lsn);
+        self.overwrite_record.settle(lsn);
         match &mut self.role {
             Role::Leader(leader) => leader.settle(lsn),
             Role::Candidate(_) => self.own_promise_durable(effects),

@@ -222,6 +222,7 @@ impl Recovery {
             acknowledge: None,
             grant: None,
             promise_record: Since::new(self.promise_record, self.newest),
+            overwrite_record: Since::new(Lsn::ZERO, self.newest),
             role: Role::Follower,
             leader: Ballot::ZERO,
             reported_leader: None,

@@ -8,7 +8,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use consensus_core::{
-    Backoff, Early, Effects, Index, NodeId, contract::replicated_log::Event, log::Run,
+    Backoff, Early, Effects, Index, NodeId, Since, contract::replicated_log::Event, log::Run,
 };
 
 /// The chosen index is persisted every this many slots.
@@ -45,12 +45,19 @@ impl MultiPaxos {
         if self.delivered_index >= self.chosen {
             return;
         }
+        // Until an overwrite is durable, the disk still has the replaced entries. A state on disk
+        // must not get ahead of it: recovery from this node alone would take those entries for the
+        // ones that the state has applied.
+        let is_held = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.delivered_index =
-            self.slots
-                .deliver(self.delivered_index.next(), self.chosen, |run| {
-                    effects.emit_early(Event::Committed(run), Early::QuorumHolds);
-                });
+        self.delivered_index = self.slots.deliver(
+            self.delivered_index.next(),
+            self.chosen,
+            |run| match is_held {
+                true => effects.emit(Event::Committed(run)),
+                false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
+            },
+        );
         if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_EVERY {
             self.record_chosen(effects);
         }
@@ -173,7 +180,8 @@ impl MultiPaxos {
     }
 
     /// Stores the entries of `run` that are chosen, up to `known`, if they extend the local chosen
-    /// prefix. A lazy record is enough, because they are durable on a quorum.
+    /// prefix. They are durable on a quorum, so a lazy record is enough unless they replace other
+    /// values: see [`deliver_chosen`](Self::deliver_chosen).
     pub(crate) fn learn(&mut self, run: Run, known: Index, effects: &mut Effects<Self>) {
         let next = self.chosen.next();
         if run.first() > next {
@@ -186,7 +194,14 @@ impl MultiPaxos {
             self.record_chosen(effects);
         }
         let last = run.last();
-        let lsn = effects.persist_lazily(Record::Learned { run: run.clone() });
+        let record = Record::Learned { run: run.clone() };
+        let lsn = if self.slots.conflicts_with(&run) {
+            let lsn = effects.persist(record);
+            self.overwrite_record = Since::new(lsn, effects.durable());
+            lsn
+        } else {
+            effects.persist_lazily(record)
+        };
         self.marks.wrote(lsn, last);
         self.slots.put_written(run.epoch().ballot(), run, lsn);
         self.chosen_recorded = last;

@@ -166,6 +166,17 @@ impl Slots {
         self.at(index).map(|accepted| accepted.run.epoch())
     }
 
+    /// Whether storing `run` would replace the value of a slot with another. Entries with the same
+    /// slot and epoch are equal.
+    #[inline]
+    pub(crate) fn conflicts_with(&self, run: &Run) -> bool {
+        run.first() <= self.last && {
+            let later = self.runs.range(self.position(run.first())..);
+            let mut overlapping = later.take_while(|old| old.run.first() <= run.last());
+            overlapping.any(|old| old.run.epoch() != run.epoch())
+        }
+    }
+
     /// Like [`put_written`](Self::put_written), for entries that have no record on this node and so
     /// are never evicted.
     pub(crate) fn put(&mut self, ballot: Ballot, run: Run) {

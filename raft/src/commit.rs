@@ -77,12 +77,20 @@ impl Raft {
         if self.delivered_index >= self.commit {
             return;
         }
+        // Until an overwrite is durable, the disk still has the replaced entries. A state on disk
+        // must not get ahead of it: recovery from this node alone would take those entries for the
+        // ones that the state has applied.
+        let is_held = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.delivered_index = self
-            .log
-            .deliver(self.delivered_index.next(), self.commit, |run| {
-                effects.emit_early(Event::Committed(run), Early::QuorumHolds);
-            });
+        self.delivered_index =
+            self.log.deliver(
+                self.delivered_index.next(),
+                self.commit,
+                |run| match is_held {
+                    true => effects.emit(Event::Committed(run)),
+                    false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
+                },
+            );
         if self.commit.0 - self.commit_recorded.0 >= 4096 {
             self.commit_recorded = self.commit;
             effects.persist_lazily(Record::Commit { index: self.commit });

@@ -406,6 +406,7 @@ impl Raft {
 
     pub(crate) fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
         self.term_record.settle(lsn);
+        self.overwrite_record.settle(lsn);
         if let Some(hung) = &mut self.hung {
             hung.settle(lsn);
             self.hung = Some(*hung).filter(|hung| !hung.is_durable());

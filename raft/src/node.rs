@@ -90,6 +90,8 @@ pub struct Raft {
     // Volatile.
     /// The record of the current term and vote, and whether it is durable.
     pub(crate) term_record: Since,
+    /// The last record that replaced conflicting entries, and whether it is durable.
+    pub(crate) overwrite_record: Since,
     /// Invariant: delivered ≤ commit ≤ last.
     pub(crate) commit: Index,
     /// Highest index delivered to the application.

@@ -137,6 +137,7 @@ impl Recovery {
             term: self.term,
             vote: self.vote,
             term_record: Since::new(self.term_record, self.newest),
+            overwrite_record: Since::new(Lsn::ZERO, self.newest),
             commit,
             delivered_index: base,
             commit_recorded: commit,

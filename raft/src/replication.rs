@@ -8,7 +8,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use consensus_core::{
-    Early, Effects, Epoch, Index, Joint, NodeId, Time, Token,
+    Early, Effects, Epoch, Index, Joint, NodeId, Since, Time, Token,
     contract::replicated_log::{Event, Reason},
     hot_vec,
     log::{Commands, EntryKind, Run},
@@ -397,6 +397,9 @@ impl Raft {
             self.commit
         );
         let lsn = effects.persist(Record::Append { run: rest.clone() });
+        if rest.first() <= self.log.last() {
+            self.overwrite_record = Since::new(lsn, effects.durable());
+        }
         self.marks.appended(lsn, rest.first());
         self.truncate_members(rest.first(), effects);
         self.log.truncate(rest.first().previous());

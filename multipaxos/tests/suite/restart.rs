@@ -2,11 +2,11 @@
 
 use crate::cluster::{Cluster, members};
 use consensus_core::{
-    Ballot, Boot, Index, Input, Lsn, NodeId,
-    contract::replicated_log::{Manifest, MemberChange, Request, SnapshotId},
+    Ballot, Boot, Index, Input, Lsn, NodeId, Outlet, Stepper, Time,
+    contract::replicated_log::{Event, Manifest, MemberChange, Request, SnapshotId},
     log::{Commands, Place, Run},
 };
-use multipaxos::{Options, Record};
+use multipaxos::{Message, Options, Record};
 use std::time::Duration;
 
 const fn ballot(round: u64) -> Ballot {
@@ -154,4 +154,65 @@ fn the_last_member_needs_no_former_one() {
     cluster.start(leader, disk);
     cluster.run(second);
     assert_eq!(cluster.leaders(), [leader]);
+}
+
+/// Whether slot 2 has been delivered.
+struct Delivered(bool);
+
+impl Outlet<Message, Event> for Delivered {
+    fn message(&mut self, _: NodeId, _: Message) {}
+    fn event(&mut self, event: Event) {
+        self.0 |= matches!(event, Event::Committed(run) if run.last() == Index(2));
+    }
+    fn release(&mut self, _: Lsn) {}
+}
+
+/// Regression test: a state on disk applied the chosen value while the disk still had another one.
+/// After a crash, recovery from this node alone marked that other command as executed.
+#[test]
+fn no_value_is_delivered_until_the_value_that_it_replaces_is_gone_from_the_disk() {
+    let (run, chosen) = (entry("chosen", ballot(2)), Index(2));
+    let accept = Message::Accept {
+        ballot: ballot(2),
+        run: run.clone(),
+        chosen,
+    };
+    let learn = Message::Learn {
+        runs: vec![run],
+        chosen,
+    };
+    for (message, has_stale_value) in [
+        (&accept, true),
+        (&learn, true),
+        (&accept, false),
+        (&learn, false),
+    ] {
+        let stale = Record::Accepted {
+            ballot: ballot(1),
+            run: entry("lost", ballot(1)),
+        };
+        let mut disk = vec![snapshot()];
+        disk.extend(has_stale_value.then_some(stale));
+        disk.push(Record::Promised { ballot: ballot(2) });
+        let (mut stepper, mut delivered) = (Stepper::new(Lsn(disk.len() as u64)), Delivered(false));
+        let mut cluster = Cluster::new(3, Options::default());
+        cluster.stop(3);
+        cluster.start(3, disk);
+        let mut node = cluster.protocol(3).clone();
+        let input = Input::Receive {
+            from: NodeId(2),
+            message: message.clone(),
+        };
+        stepper.step(&mut node, Time::ZERO, [input], &mut delivered);
+        assert_eq!(delivered.0, !has_stale_value, "{message:?}");
+        let (written, is_forced, _) = stepper.take_records();
+        assert!(is_forced || !has_stale_value, "{message:?}");
+        stepper.step(
+            &mut node,
+            Time::ZERO,
+            [Input::Durable(written)],
+            &mut delivered,
+        );
+        assert!(delivered.0, "{message:?}");
+    }
 }

@@ -1,12 +1,13 @@
 //! Recovery from a log whose oldest records were released.
 
-use crate::cluster::{Node, NodeExt as _, config};
+use crate::{bare::Out, cluster::{Node, NodeExt as _, config}};
+
 use consensus_core::{
-    Algorithm as _, Epoch, Index, Protocol as _,
-    contract::replicated_log::{Manifest, SnapshotId},
+    Algorithm as _, Epoch, Index, Input, Lsn, NodeId, Protocol as _, Stepper, Time,
+    contract::replicated_log::{Event, Manifest, SnapshotId},
     log::{EntryKind, Place, Run},
 };
-use raft::Record;
+use raft::{Message, Record};
 
 fn append(index: u64, previous_term: u64, term: u64) -> Record {
     let place = Place {
@@ -43,5 +44,47 @@ fn a_released_part_of_an_overwritten_suffix_leaves_no_gap() {
         let status = node.protocol.status();
         assert_eq!((status.base, status.last), (Index(18), Index(19)));
         assert_eq!(node.protocol.rosters()[0].members, members);
+    }
+}
+
+/// Regression test: a state on disk applied the new entry while the disk still had the old one.
+/// After a crash, recovery from this node alone marked the old command as executed.
+#[test]
+fn no_entry_is_delivered_until_the_entry_that_it_replaces_is_gone_from_the_disk() {
+    // The index of the new leader's entry, and whether it is delivered before the sync.
+    for (index, is_early) in [(2, false), (3, true)] {
+        let disk = [
+            append(1, 0, 1),
+            append(2, 1, 1),
+            Record::HardState {
+                term: 2,
+                vote: None,
+            },
+        ];
+        let mut raft = Node::with(config(1, 3), disk).protocol;
+        let Record::Append { run } = append(index, 1, 2) else {
+            unreachable!()
+        };
+        let (from, commit) = (NodeId(2), Index(index));
+        let message = Message::Append {
+            term: 2,
+            run,
+            commit,
+        };
+        let (mut stepper, mut out) = (Stepper::new(Lsn(3)), Out::default());
+        let has_it = |out: &Out| {
+            let mut events = out.told.iter();
+            events.any(|event| matches!(event, Event::Committed(run) if run.last() == commit))
+        };
+        stepper.step(
+            &mut raft,
+            Time::ZERO,
+            [Input::Receive { from, message }],
+            &mut out,
+        );
+        assert_eq!(has_it(&out), is_early, "entry {index}");
+        let written = stepper.take_records().0;
+        stepper.step(&mut raft, Time::ZERO, [Input::Durable(written)], &mut out);
+        assert!(has_it(&out), "entry {index}");
     }
 }
