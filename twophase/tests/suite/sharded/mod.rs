@@ -10,6 +10,7 @@ mod operator;
 mod quiescence;
 mod slow_link;
 mod snapshot_membership;
+mod survivor;
 
 use cluster::{Cluster, DELAY, add, keys};
 use consensus_core::{
