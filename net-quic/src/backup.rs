@@ -1,4 +1,5 @@
-//! Online backups of a replicated log, or of a store with [shards](Client::backup_shards).
+//! Online backups of a replicated log, of [all groups](Client::backup_groups) of a cluster, or of a
+//! store with [shards](Client::backup_shards).
 //!
 //! A log backup is a single file: the full state at one log index, including client sessions, with
 //! a manifest and checksums. There are no incremental backups. [`recovery`](crate::recovery)
@@ -17,12 +18,14 @@
 //! # }
 //! ```
 
+mod groups;
 mod progress;
 mod shards;
 mod source;
 mod target;
 
 pub use consensus_core::storage::snapshots::{Backup, SnapshotError};
+pub use groups::GroupsBackup;
 pub use progress::BackupProgress;
 pub use shards::{RestoreError, ShardBackup};
 pub(crate) use target::Target;
@@ -30,16 +33,20 @@ pub(crate) use target::Target;
 use crate::{CallError, Client};
 use bytes::Bytes;
 use consensus_core::{
-    ClientId, Index, NodeId, Sequence,
+    ClientId, GroupId, Index, NodeId, Sequence,
     service::{Answer, Refusal},
 };
-use source::Download;
+use progress::Observer;
+use source::{Download, Unresponsive};
 use std::{
     collections::BTreeSet,
-    io,
+    fs::File,
+    io::{self, Read as _},
+    iter,
     path::{Path, PathBuf},
     time::Duration,
 };
+use target::AsyncTarget;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Timeout for a request with a small response.
@@ -62,6 +69,14 @@ pub struct BackupOptions {
     /// own disk, which takes about 30 s per gigabyte. Default 10 minutes. A node that is
     /// unreachable or not catching up is replaced after seconds if another node responds.
     pub patience: Duration,
+    /// For [`Client::backup_groups`]: how many nodes may fail to list their groups. A group that
+    /// exists only on those nodes would be missing from the backup, so keep this below the number
+    /// of replicas of the smallest group. Add one for each removed node that the client still
+    /// knows. Default 0.
+    pub nodes_down_max: usize,
+    /// For [`Client::backup_groups`]: groups that the backup must contain even if no node lists
+    /// them. Default: none.
+    pub required_groups: BTreeSet<GroupId>,
 }
 
 impl Default for BackupOptions {
@@ -70,6 +85,8 @@ impl Default for BackupOptions {
             node: None,
             bytes_per_second: 24 << 20,
             patience: Duration::from_secs(600),
+            nodes_down_max: 0,
+            required_groups: BTreeSet::new(),
         }
     }
 }
@@ -85,7 +102,9 @@ pub enum BackupError {
     )]
     NothingKept,
     /// Most nodes run groups, but not the default group 0.
-    #[error("these nodes have several groups: name the one to back up with `Client::group`")]
+    #[error(
+        "these nodes have several groups: back up all with `Client::backup_groups`, or name one with `Client::group`"
+    )]
     NoGroup,
     /// The nodes run a sharded store, not a single log.
     #[error("these nodes have shards: back them up with `Client::backup_shards`")]
@@ -147,6 +166,41 @@ pub enum BackupError {
     /// The source node lacks acknowledged writes and is not receiving them.
     #[error("node {0} is not catching up with the leader: check its connections and its disk")]
     Behind(NodeId),
+    /// More nodes than [`BackupOptions::nodes_down_max`] did not list their groups.
+    #[error(
+        "node {node} did not list its groups ({reason}), so a group could be missing from the \
+         backup: start the node, or allow for nodes that are down"
+    )]
+    Unlisted {
+        /// One of those nodes.
+        node: NodeId,
+        /// Why it did not.
+        reason: String,
+    },
+    /// One group could not be backed up, so no backup was written.
+    #[error("group {group}: {source}")]
+    Group {
+        /// The group.
+        group: GroupId,
+        /// Its error.
+        source: Box<Self>,
+    },
+}
+
+/// Whether `file` begins with `magic`. False if it cannot be read.
+fn starts_with(file: &Path, magic: [u8; 8]) -> bool {
+    let mut found = [0; 8];
+    let read = File::open(file).and_then(|mut file| file.read_exact(&mut found));
+    read.is_ok() && found == magic
+}
+
+/// Builds the error of a failed I/O operation on a backup file, for `map_err`.
+fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
+    move |error| SnapshotError::Io {
+        operation,
+        file: file.to_owned(),
+        reason: error.to_string(),
+    }
 }
 
 /// Sleeps until `written` bytes since `began` are within the rate limit.
@@ -231,39 +285,74 @@ impl Client {
         options: &BackupOptions,
         progress: impl Fn(BackupProgress<'_>) + Send + Sync,
     ) -> Result<Backup, BackupError> {
-        let target = Target::create(file)?;
-        progress(BackupProgress::AwaitingLeader);
+        let (target, unresponsive) = (AsyncTarget::create(file)?, Unresponsive::default());
+        let copied = self.copy_group(&target, 0, options, &progress, &unresponsive);
+        let (backup, _) = copied.await?;
+        Ok(backup.moved_to(&target.with(Target::publish).await?))
+    }
+
+    /// Appends a snapshot of this client's group to `target`, whose length is `start`. Returns the
+    /// snapshot and the new length.
+    async fn copy_group(
+        &self,
+        target: &AsyncTarget,
+        start: u64,
+        options: &BackupOptions,
+        observer: Observer<'_>,
+        unresponsive: &Unresponsive,
+    ) -> Result<(Backup, u64), BackupError> {
+        observer(BackupProgress::AwaitingLeader);
+        let within = options.patience.min(LED_WITHIN);
         let download = Download {
             client: self,
             options,
-            observer: &progress,
-            from: self.acknowledged(options.patience.min(LED_WITHIN)).await?,
+            observer,
+            unresponsive,
+            from: self.acknowledged(within, unresponsive).await?,
             tried: BTreeSet::new(),
         };
-        download.run(file, target).await
+        download.run(target, start).await
     }
 
     /// Returns an index that covers every write acknowledged so far. Commits a new entry by opening
     /// a session, then reads the leader's applied index.
-    async fn acknowledged(&self, within: Duration) -> Result<Index, BackupError> {
+    async fn acknowledged(
+        &self,
+        within: Duration,
+        unresponsive: &Unresponsive,
+    ) -> Result<Index, BackupError> {
         let id = crate::random::bytes().map_err(|source| BackupError::Io {
             file: PathBuf::new(),
             source,
         })?;
         let client = ClientId(u128::from_le_bytes(id));
-        let until = Instant::now() + within;
-        let mut node = self.preferred().ok_or(BackupError::NoLeader)?;
+        let began = Instant::now();
+        let until = began + within;
+        // An unresponsive node is skipped only at first, because it may have returned.
+        let responsive_from = |node| {
+            let is_skipped =
+                |node| unresponsive.contains(node) && began.elapsed() < ANSWERED_WITHIN;
+            let round = iter::successors(Some(node), |node| Some(self.after(*node)));
+            let found = round
+                .take(self.nodes().count())
+                .find(|node| !is_skipped(*node));
+            found.unwrap_or(node)
+        };
+        let after = |node| responsive_from(self.after(node));
+        let mut node = responsive_from(self.preferred().ok_or(BackupError::NoLeader)?);
         let mut without = BTreeSet::new();
         // A leader that cannot commit because its disk is full.
         let mut full: Option<NodeId> = None;
         loop {
             let opened = self.call_at(node, client, Sequence(0), Bytes::new(), ANSWERED_WITHIN);
             full = full.filter(|full| *full != node);
-            node = match opened.await {
+            let opened = opened.await;
+            unresponsive.note(node, &opened);
+            node = match opened {
                 Ok(Answer::Refused(Refusal::NotLeader(Some(leader)))) if leader != node => leader,
                 // Check the status after any response: a node without a log would reject this call
                 // forever.
-                Ok(answer) => match (self.look(node).await, answer) {
+                Ok(answer) => match (self.look(node, unresponsive).await, answer) {
                     (Ok(Some(seen)), Answer::Done(_)) if seen.leads => {
                         return Ok(Index(seen.applied));
                     }
@@ -271,7 +360,7 @@ impl Client {
                     // The leader may transfer leadership to a node that has space.
                     (Ok(Some(seen)), Answer::Refused(Refusal::DiskFull)) if seen.leads => {
                         full = Some(node);
-                        self.after(node)
+                        after(node)
                     }
                     // Other nodes may have group 0.
                     (Err(BackupError::NoGroup), _) => {
@@ -279,12 +368,12 @@ impl Client {
                         if self.nodes().all(|node| without.contains(&node)) {
                             return Err(BackupError::NoGroup);
                         }
-                        self.after(node)
+                        after(node)
                     }
                     (Err(error), _) => return Err(error),
-                    (Ok(_), _) => self.after(node),
+                    (Ok(_), _) => after(node),
                 },
-                Err(_) => self.after(node),
+                Err(_) => after(node),
             };
             if Instant::now() >= until {
                 if let Some(leader) = full {
@@ -305,8 +394,13 @@ impl Client {
     /// # Errors
     /// [`BackupError::NothingKept`] if the node has no log, and [`BackupError::NoGroup`] if it runs
     /// groups but not group 0.
-    async fn look(&self, node: NodeId) -> Result<Option<NodeStatus>, BackupError> {
+    async fn look(
+        &self,
+        node: NodeId,
+        unresponsive: &Unresponsive,
+    ) -> Result<Option<NodeStatus>, BackupError> {
         let text = self.inspect(node, ANSWERED_WITHIN).await;
+        unresponsive.note(node, &text);
         text.map_or(Ok(None), |text| seen(node, &text))
     }
 }
@@ -320,7 +414,7 @@ fn log_failover(progress: BackupProgress<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{target::tests::TestDirectory, *};
+    use super::*;
     use crate::{
         ClusterCa, Gateway, Limits, Role,
         client::connection::tests::{CLUSTER, bind},
@@ -357,8 +451,8 @@ mod tests {
         let addresses = [(NodeId(1), host.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
-        let directory = TestDirectory::new("groups");
-        let (file, options) = (directory.0.join("a.backup"), BackupOptions::default());
+        let directory = tempfile::tempdir().unwrap();
+        let (file, options) = (directory.path().join("a.backup"), BackupOptions::default());
         let taken = operator.unwrap().backup(&file, &options).await;
         assert!(matches!(taken, Err(BackupError::NoGroup)), "{taken:?}");
     }
@@ -377,7 +471,9 @@ mod tests {
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-        let found = operator.acknowledged(LED_WITHIN).await;
+        let found = operator
+            .acknowledged(LED_WITHIN, &Unresponsive::default())
+            .await;
         assert!(matches!(found, Err(BackupError::NothingKept)), "{found:?}");
     }
 
@@ -401,6 +497,7 @@ mod tests {
                 client: &operator,
                 options: &BackupOptions::default(),
                 observer: &|_| {},
+                unresponsive: &Unresponsive::default(),
                 from: Index(7),
                 tried: BTreeSet::new(),
             };
@@ -424,7 +521,10 @@ mod tests {
         let addresses = [(NodeId(1), node.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
-        let found = operator.unwrap().acknowledged(Duration::ZERO).await;
+        let found = operator
+            .unwrap()
+            .acknowledged(Duration::ZERO, &Unresponsive::default())
+            .await;
         let names = |why: &str| why.contains("node 1 leads, and its disk is full");
         assert!(
             matches!(&found, Err(BackupError::NotKept(why)) if names(why)),

@@ -1,7 +1,7 @@
 //! Progress reports of a backup.
 
 use super::BackupError;
-use consensus_core::NodeId;
+use consensus_core::{GroupId, NodeId};
 use std::fmt;
 
 /// The current step of a backup. `Display` describes it for an operator.
@@ -36,6 +36,18 @@ pub enum BackupProgress<'a> {
     CutLost,
     /// Reading the finished file back.
     Verifying,
+    /// Asking the nodes for their groups.
+    ListingGroups,
+    /// The following steps belong to this group.
+    #[non_exhaustive]
+    Group {
+        /// The group.
+        group: GroupId,
+        /// The number of groups that have been copied.
+        done: usize,
+        /// The number of groups in the backup.
+        total: usize,
+    },
 }
 
 /// Receives progress reports.
@@ -58,6 +70,10 @@ impl fmt::Display for BackupProgress<'_> {
             }
             Self::CutLost => write!(f, "the shards could not be read at one moment, retrying"),
             Self::Verifying => write!(f, "verifying the file"),
+            Self::ListingGroups => write!(f, "asking the nodes for their groups"),
+            Self::Group { group, done, total } => {
+                write!(f, "group {group} ({} of {total})", done + 1)
+            }
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use super::{
     ANSWERED_WITHIN, Backup, BackupError, BackupOptions, BackupProgress, PAUSE, SnapshotError,
-    Target, pace, progress::Observer, seen,
+    pace, progress::Observer, seen, target::AsyncTarget,
 };
-use crate::transport::{call::ClientRequest, snapshots::blocking};
+use crate::transport::call::ClientRequest;
 use crate::{CallError, Client};
 use bytes::Bytes;
 use consensus_core::{Decoder, Field, Index, NodeId, contract::replicated_log::Manifest};
 use std::{
     collections::BTreeSet,
-    path::Path,
     pin::{Pin, pin},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -24,11 +24,35 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A shorter outage, such as a reconnect, is cheaper to wait out than a new snapshot.
 const REPLACED_AFTER: Duration = Duration::from_secs(5);
 
-/// One log backup, across all its source nodes.
+/// The nodes whose last status request got no response. A backup of many groups would otherwise
+/// wait for such a node once per group.
+#[derive(Default)]
+pub(super) struct Unresponsive(Mutex<BTreeSet<NodeId>>);
+
+impl Unresponsive {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.lock().contains(&node)
+    }
+
+    /// Records the result of a request to `node`. A rejection is a response.
+    pub(super) fn note<T>(&self, node: NodeId, result: &Result<T, CallError>) {
+        match result {
+            Ok(_) | Err(CallError::Denied(_)) => self.lock().remove(&node),
+            Err(_) => self.lock().insert(node),
+        };
+    }
+}
+
+/// The backup of one group, across all its source nodes.
 pub(super) struct Download<'a> {
     pub(super) client: &'a Client,
     pub(super) options: &'a BackupOptions,
     pub(super) observer: Observer<'a>,
+    pub(super) unresponsive: &'a Unresponsive,
     /// The backup has to cover this index.
     pub(super) from: Index,
     /// Nodes that have been the source, including the current one.
@@ -36,19 +60,21 @@ pub(super) struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// Tries each node at most once. Returns the error of the last one if all fail.
+    /// Appends the group's snapshot to `target`, whose length is `start`, and verifies it. Returns
+    /// it and the new length. Tries each node at most once, and returns the error of the last one
+    /// if all fail.
     pub(super) async fn run(
         mut self,
-        file: &Path,
-        mut target: Target,
-    ) -> Result<Backup, BackupError> {
+        target: &AsyncTarget,
+        start: u64,
+    ) -> Result<(Backup, u64), BackupError> {
         let mut node = match self.options.node {
             Some(node) => node,
             None => self.best_source().await.ok_or(BackupError::NoLeader)?,
         };
         loop {
             self.tried.insert(node);
-            let error = match self.download_from(node, target).await {
+            let error = match self.download_from(node, target, start).await {
                 Err(error) if is_fault_of_source(&error) => error,
                 result => return result,
             };
@@ -57,11 +83,17 @@ impl Download<'_> {
             };
             (self.observer)(BackupProgress::SourceFailed(node, &error));
             // Snapshots of two nodes differ, so the copy cannot resume.
-            (node, target) = (next, Target::create(file)?);
+            target.with(move |target| target.truncate(start)).await?;
+            node = next;
         }
     }
 
-    async fn download_from(&self, node: NodeId, target: Target) -> Result<Backup, BackupError> {
+    async fn download_from(
+        &self,
+        node: NodeId,
+        target: &AsyncTarget,
+        start: u64,
+    ) -> Result<(Backup, u64), BackupError> {
         let (client, from) = (self.client, self.from);
         let mut abandoned = pin!(self.until_abandoned(node));
         (self.observer)(BackupProgress::Preparing(node));
@@ -83,9 +115,10 @@ impl Download<'_> {
             client.ask_for_backup(node, within, read)
         };
         let (source, options) = ((node, manifest.size), self.options);
-        let target = copy(target, source, options, self.observer, abandoned, read).await?;
+        let end = start + copy(target, source, options, self.observer, abandoned, read).await?;
         (self.observer)(BackupProgress::Verifying);
-        blocking(move || target.finish()).await
+        let backup = target.with(move |target| target.read_snapshot(start..end));
+        Ok((backup.await?, end))
     }
 
     /// Completes when `node` has been unreachable or stuck for too long and has a replacement.
@@ -94,6 +127,7 @@ impl Download<'_> {
         loop {
             sleep(CHECK_EVERY).await;
             let status = self.client.inspect(node, ANSWERED_WITHIN).await;
+            self.unresponsive.note(node, &status);
             let Some((error, since)) = health.check(status) else {
                 continue;
             };
@@ -119,7 +153,18 @@ impl Download<'_> {
             .client
             .nodes()
             .filter(|node| !self.tried.contains(node));
-        let statuses = untried.map(|node| self.client.look(node));
+        let (silent, others): (Vec<_>, _) =
+            untried.partition(|node| self.unresponsive.contains(*node));
+        match self.best_of(others).await {
+            None => self.best_of(silent).await,
+            best => best,
+        }
+    }
+
+    async fn best_of(&self, nodes: Vec<NodeId>) -> Option<NodeId> {
+        let statuses = nodes
+            .into_iter()
+            .map(|node| self.client.look(node, self.unresponsive));
         let statuses = futures_util::future::join_all(statuses).await;
         // A node of release 0.1.0 can only reject the request. Its advice to upgrade is useful as
         // the first error, but must not replace the error of another node.
@@ -188,60 +233,61 @@ impl SourceHealth {
 }
 
 /// Copies `total` bytes from `node`, unless `abandoned` completes first. `read(offset, timeout)`
-/// fetches the next chunk.
+/// fetches the next chunk. Returns the number of bytes copied.
 async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
-    mut target: Target,
+    target: &AsyncTarget,
     (node, total): (NodeId, u64),
     options: &BackupOptions,
     observer: Observer<'_>,
     mut abandoned: Pin<&mut impl Future<Output = BackupError>>,
     read: impl Fn(u64, Duration) -> R,
-) -> Result<Target, BackupError> {
+) -> Result<u64, BackupError> {
     let report = |bytes| observer(BackupProgress::Copying { node, bytes, total });
     let began = Instant::now();
-    let mut moved = began;
+    let (mut moved, mut copied) = (began, 0);
     report(0);
-    while target.written() < total {
+    while copied < total {
         // A chunk may take minutes on a slow link. A lost connection fails the read immediately.
         let left = options.patience.saturating_sub(moved.elapsed());
-        // Only the read is ever cancelled. A cancelled write would keep the file locked against
-        // the next attempt.
+        // Only the read is ever cancelled. A cancelled write could reach the file during the
+        // next attempt.
         let chunk = tokio::select! {
             biased;
             error = &mut abandoned => return Err(error),
-            chunk = read(target.written(), left.max(PAUSE)) => chunk,
+            chunk = read(copied, left.max(PAUSE)) => chunk,
         };
         match chunk {
             Ok(bytes) if bytes.is_empty() => return Err(BackupError::Nonsense(node)),
             Ok(bytes) => {
-                target = target.write_aside(bytes).await?;
+                copied += bytes.len() as u64;
+                target.write(bytes).await?;
                 moved = Instant::now();
-                report(target.written());
+                report(copied);
             }
             Err(error @ CallError::Denied(_)) => return Err(error.into()),
             Err(error) if moved.elapsed() >= options.patience => return Err(error.into()),
             // Retry: the file survives a reconnect or a restart of the node.
             Err(_) => sleep(PAUSE).await,
         }
-        pace(began, target.written(), options).await;
+        pace(began, copied, options).await;
     }
-    Ok(target)
+    Ok(copied)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::target::tests::TestDirectory, *};
+    use super::*;
     use crate::{
         ClusterCa, Gateway, Limits, Role,
         client::connection::tests::{CLUSTER, bind},
     };
     use consensus_core::{ClientId, Sequence, service::Answer};
-    use std::sync::Mutex;
 
     #[tokio::test(start_paused = true)]
     async fn a_chunk_may_take_minutes_on_a_slow_link() {
-        let directory = TestDirectory::new("slow");
-        let target = Target::create(&directory.0.join("a.backup")).expect("nothing is there");
+        let directory = tempfile::tempdir().unwrap();
+        let target =
+            AsyncTarget::create(&directory.path().join("a.backup")).expect("nothing is there");
         let read = |_, within| async move {
             let arrives = sleep(Duration::from_secs(120));
             let arrived = tokio::time::timeout(within, arrives).await;
@@ -249,8 +295,8 @@ mod tests {
             Ok::<_, CallError>(Bytes::from_static(&[7; 10]))
         };
         let (options, never) = (BackupOptions::default(), pin!(std::future::pending()));
-        let copied = copy(target, (NodeId(1), 30), &options, &|_| {}, never, read).await;
-        assert_eq!(copied.expect("it has moved all the time").written(), 30);
+        let copied = copy(&target, (NodeId(1), 30), &options, &|_| {}, never, read).await;
+        assert_eq!(copied.expect("it has made progress all the time"), 30);
     }
 
     #[tokio::test(start_paused = true)]
@@ -305,8 +351,8 @@ mod tests {
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-        let directory = TestDirectory::new("failover");
-        let file = directory.0.join("a.backup");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a.backup");
         for (node, expected) in [(None, &[3, 1, 2][..]), (Some(NodeId(2)), &[2])] {
             let options = BackupOptions {
                 node,
@@ -324,7 +370,7 @@ mod tests {
             let is_denied = matches!(taken, Err(BackupError::Call(CallError::Denied(_))));
             assert!(is_denied, "{taken:?}");
             assert_eq!(*sources.lock().unwrap(), expected);
-            assert_eq!(std::fs::read_dir(&directory.0).unwrap().count(), 0);
+            assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
         }
     }
 }

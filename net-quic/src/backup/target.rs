@@ -5,9 +5,11 @@ use crate::{naming, transport::snapshots::blocking};
 use bytes::Bytes;
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Write as _},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    io,
+    ops::Range,
+    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 /// A longer symlink chain is treated as a loop.
@@ -30,7 +32,7 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn create(file: &Path) -> Result<Self, BackupError> {
-        let refused = |kind, why| BackupError::Io {
+        let rejected = |kind, why| BackupError::Io {
             file: file.to_owned(),
             source: io::Error::new(kind, why),
         };
@@ -38,14 +40,14 @@ impl Target {
             // Otherwise only the final rename would fail, after the whole transfer.
             Ok(there) if there.is_dir() => {
                 let why = "is a directory: name a file in it";
-                return Err(refused(io::ErrorKind::IsADirectory, why));
+                return Err(rejected(io::ErrorKind::IsADirectory, why));
             }
             // A device or pipe, such as `/dev/stdout`. The final rename would replace it with a
             // file.
             Ok(there) if !there.is_file() => {
                 let why = "is a device or a pipe, from which the backup cannot be read back for \
                  verification: name a file";
-                return Err(refused(io::ErrorKind::InvalidInput, why));
+                return Err(rejected(io::ErrorKind::InvalidInput, why));
             }
             _ => {}
         }
@@ -78,7 +80,7 @@ impl Target {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
-        let written = self.out.write_all(bytes);
+        let written = self.out.write_all_at(bytes, self.written);
         written.map_err(|error| self.failed(error))?;
         self.written += bytes.len() as u64;
         if self.written - self.synced >= SYNC_EVERY {
@@ -88,31 +90,45 @@ impl Target {
         Ok(())
     }
 
-    /// Like [`write`](Self::write), on a blocking thread.
-    pub(super) async fn write_aside(mut self, bytes: Bytes) -> Result<Self, BackupError> {
-        blocking(move || self.write(&bytes).map(|()| self)).await
+    /// Discards everything after the first `length` bytes.
+    pub(super) fn truncate(&mut self, length: u64) -> Result<(), BackupError> {
+        self.out
+            .set_len(length)
+            .map_err(|error| self.failed(error))?;
+        (self.written, self.synced) = (length, self.synced.min(length));
+        Ok(())
     }
 
-    /// Verifies the file by reading it back, then renames it into place.
-    pub(crate) fn finish(self) -> Result<Backup, BackupError> {
-        let (backup, file) = self.finish_with(Backup::verify_open)?;
-        Ok(backup.moved_to(&file))
-    }
-
-    /// Like `finish`, with a custom `verify` function. Also returns the file's path.
-    pub(super) fn finish_with<B>(
-        mut self,
-        verify: fn(File, &Path) -> Result<B, SnapshotError>,
-    ) -> Result<(B, PathBuf), BackupError> {
+    /// Syncs the file, and reads it back with `verify`.
+    pub(super) fn read_back<B>(
+        &self,
+        verify: impl FnOnce(File, &Path) -> Result<B, SnapshotError>,
+    ) -> Result<B, BackupError> {
         self.out.sync_all().map_err(|error| self.failed(error))?;
         // Reuse the handle: CIFS does not allow opening a locked file by name.
         let out = self.out.try_clone().map_err(|error| self.failed(error))?;
-        let backup = verify(out, &self.part)?;
+        Ok(verify(out, &self.part)?)
+    }
+
+    /// Verifies the snapshot in `section` of the file.
+    pub(super) fn read_snapshot(&self, section: Range<u64>) -> Result<Backup, BackupError> {
+        self.read_back(|out, part| Backup::verify_section(out, part, section))
+    }
+
+    /// Verifies a file that holds one snapshot, then renames it into place.
+    pub(crate) fn finish(mut self) -> Result<Backup, BackupError> {
+        let backup = self.read_back(Backup::verify_open)?;
+        Ok(backup.moved_to(&self.publish()?))
+    }
+
+    /// Renames the file into place, and returns its path. It must have been
+    /// [read back](Self::read_back) since the last write.
+    pub(super) fn publish(&mut self) -> Result<PathBuf, BackupError> {
         let named = fs::rename(&self.part, &self.place);
         named.map_err(|error| self.failed(error))?;
         self.is_finished = true;
         self.named(naming::sync_name(&self.place))?;
-        Ok((backup, self.file.clone()))
+        Ok(self.file.clone())
     }
 
     /// Handles the result of syncing the directory after the rename. A file system without
@@ -132,6 +148,30 @@ impl Target {
                 source,
             }),
         }
+    }
+}
+
+/// A [`Target`] for asynchronous code. The file is removed once the last operation on it has ended.
+pub(super) struct AsyncTarget(Arc<Mutex<Target>>);
+
+impl AsyncTarget {
+    pub(super) fn create(file: &Path) -> Result<Self, BackupError> {
+        Ok(Self(Arc::new(Mutex::new(Target::create(file)?))))
+    }
+
+    /// Runs `work` on a blocking thread.
+    pub(super) async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Target) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let target = Arc::clone(&self.0);
+        blocking(move || work(&mut target.lock().unwrap_or_else(PoisonError::into_inner))).await
+    }
+
+    /// Appends `bytes`, and returns the length of the file.
+    pub(super) async fn write(&self, bytes: Bytes) -> Result<u64, BackupError> {
+        self.with(move |target| target.write(&bytes).map(|()| target.written))
+            .await
     }
 }
 
@@ -192,32 +232,14 @@ fn open_exclusive(part: &Path) -> io::Result<File> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
 
-    /// A directory that is removed when the test ends.
-    pub(in crate::backup) struct TestDirectory(pub(in crate::backup) PathBuf);
-
-    impl TestDirectory {
-        pub(in crate::backup) fn new(name: &str) -> Self {
-            let name = format!("net-quic-backup-{name}-{}", std::process::id());
-            let directory = Self(std::env::temp_dir().join(name));
-            fs::create_dir_all(&directory.0).expect("the temporary directory is writable");
-            directory
-        }
-    }
-
-    impl Drop for TestDirectory {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
-
     #[test]
-    fn a_second_backup_into_the_same_file_is_refused_and_leaves_the_first() {
-        let directory = TestDirectory::new("twice");
-        let file = directory.0.join("a.backup");
+    fn a_second_backup_into_the_same_file_is_rejected_and_leaves_the_first() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a.backup");
         let mut first = Target::create(&file).expect("nothing is there");
         first.write(b"the first").expect("there is room");
         let second = Target::create(&file).map(|_| ());
@@ -231,23 +253,23 @@ pub(super) mod tests {
 
     #[test]
     fn a_directory_is_rejected_before_anything_is_copied() {
-        let directory = TestDirectory::new("folder");
-        let refused = Target::create(&directory.0).map(|_| ());
-        let error = refused.expect_err("it is no file").to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let rejected = Target::create(directory.path()).map(|_| ());
+        let error = rejected.expect_err("it is no file").to_string();
         assert!(error.contains("name a file in it"), "{error}");
-        assert!(!naming::beside(&directory.0, ".part").exists());
+        assert!(!naming::beside(directory.path(), ".part").exists());
     }
 
     /// The final rename would replace the pipe with a file. Scripts write to `/dev/stdout`, and
     /// root can rename in `/dev`.
     #[test]
-    fn a_pipe_is_refused_before_anything_is_copied() {
-        let directory = TestDirectory::new("pipe");
-        let pipe = directory.0.join("pipe");
+    fn a_pipe_is_rejected_before_anything_is_copied() {
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("pipe");
         let made = std::process::Command::new("mkfifo").arg(&pipe).status();
         assert!(made.expect("it is on every system").success());
-        let refused = Target::create(&pipe).map(|_| ());
-        let error = refused.expect_err("it is no file").to_string();
+        let rejected = Target::create(&pipe).map(|_| ());
+        let error = rejected.expect_err("it is no file").to_string();
         assert!(error.contains("name a file"), "{error}");
         assert!(!naming::beside(&pipe, ".part").exists());
     }
@@ -255,8 +277,11 @@ pub(super) mod tests {
     /// The link points to the backup disk, even before the first backup exists.
     #[test]
     fn a_link_stays_and_the_backup_is_where_it_leads() {
-        let directory = TestDirectory::new("link");
-        let (link, disk) = (directory.0.join("latest.backup"), directory.0.join("disk"));
+        let directory = tempfile::tempdir().unwrap();
+        let (link, disk) = (
+            directory.path().join("latest.backup"),
+            directory.path().join("disk"),
+        );
         fs::create_dir(&disk).expect("the test directory is writable");
         symlink("disk/latest.backup", &link).expect("nothing is there");
         let place = disk.join("latest.backup");
@@ -272,18 +297,18 @@ pub(super) mod tests {
 
     /// A killed backup leaves its `.part` file behind, unlocked.
     #[test]
-    fn what_a_killed_backup_left_is_written_over() {
-        let directory = TestDirectory::new("left");
-        let file = directory.0.join("a.backup");
+    fn the_partial_file_of_a_killed_backup_is_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a.backup");
         fs::write(naming::beside(&file, ".part"), b"half a backup").expect("there is room");
         let target = Target::create(&file).expect("it is not locked");
         assert_eq!(fs::read(&target.part).expect("it is there"), b"");
     }
 
     #[test]
-    fn a_file_system_that_keeps_no_names_does_not_fail_a_whole_backup() {
-        let directory = TestDirectory::new("shared");
-        let target = Target::create(&directory.0.join("a.backup")).expect("nothing is there");
+    fn a_file_system_without_directory_sync_does_not_fail_a_complete_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        let target = Target::create(&directory.path().join("a.backup")).expect("nothing is there");
         let synced = |kind: io::ErrorKind| target.named(Err(kind.into()));
         // CIFS returns EINVAL.
         assert!(synced(io::ErrorKind::InvalidInput).is_ok());

@@ -12,7 +12,7 @@
 //! quorum has stored, so after a crash its own state may rightly be ahead of its own log.
 
 use super::{
-    GROUP, StartError,
+    StartError,
     directory::{DataDirectory, replace_file},
 };
 use consensus_core::{
@@ -61,12 +61,10 @@ pub(super) fn bind(
             source,
         }
     };
-    // Only group 0 is ever seeded, and a host may start thousands of others.
-    let is_seeded = log.group == GROUP
-        && match files.read(&marker, 1 << 10) {
-            Err(error) if error.kind() == ErrorKind::NotFound => false,
-            read => read.map(|_| true).map_err(failed("read"))?,
-        };
+    let is_seeded = match files.read(&marker, 1 << 10) {
+        Err(error) if error.kind() == ErrorKind::NotFound => false,
+        read => read.map(|_| true).map_err(failed("read"))?,
+    };
     check(machine, log, is_seeded).map_err(|(state, reason)| StartError::ForeignState {
         state,
         dir: dir.clone(),

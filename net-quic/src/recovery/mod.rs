@@ -1,5 +1,6 @@
 //! Disaster recovery: bootstraps a new cluster from a [`Backup`], or from the surviving nodes of a
 //! cluster that has lost most of its disks. [`found_with`] bootstraps a cluster from external data.
+//! For nodes with many groups, use [`restore_groups`] and [`recover_groups`].
 //!
 //! Recovery always creates a new cluster with its own CA, certificates and disks. It inherits no
 //! votes or promises, and old nodes that come back cannot connect to it. State and sessions are
@@ -25,22 +26,26 @@
 //! ```
 
 mod existing;
+mod host_survivor;
 mod seed;
+mod stopped_node;
 mod survivor;
 mod with_state;
 
 pub use existing::found_with;
+pub use host_survivor::HostSurvivor;
 pub use survivor::Survivor;
-pub use with_state::recover_with_state;
+pub use with_state::{recover_groups_with_state, recover_with_state};
 
 use crate::{
     ClusterDir,
-    backup::{Backup, SnapshotError},
+    backup::{Backup, GroupsBackup, SnapshotError},
     cluster_dir::ClusterDirError,
+    node::GROUP,
 };
 use consensus_core::{
     DiskId, GroupId, Index, NodeId,
-    contract::replicated_log::{History, Member, Membership},
+    contract::replicated_log::{Member, Membership},
     runtime::Runnable,
     storage::wal::OpenError,
 };
@@ -51,6 +56,9 @@ use std::{
     path::{Path, PathBuf},
     sync::atomic::AtomicBool,
 };
+
+/// The subdirectory of a host's data directory that holds all groups except group 0.
+const GROUPS: &str = "groups";
 
 /// Why recovery failed. No cluster was created, and the old one is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -84,8 +92,8 @@ pub enum RecoveryError {
     /// The directory belongs to a node with several groups. A new cluster would recover only one of
     /// them.
     #[error(
-        "{} has data of {} more groups, and a new cluster would recover only one: restore each \
-         from its backup",
+        "{} has data of {} more groups, and a new cluster would recover only one: read it \
+         with `HostSurvivor`, and call `recover_groups`",
         dir.display(),
         groups.len()
     )]
@@ -138,6 +146,30 @@ pub enum RecoveryError {
         /// The underlying error.
         source: io::Error,
     },
+    /// The directory belongs to a node with shards.
+    ///
+    /// Each shard replicates on its own, so a survivor may have one shard's part of a transaction
+    /// and lack another's. It cannot complete the transaction, because each shard logs only its own
+    /// writes. Nor can it undo or even detect it, because a checkpoint discards the previous values
+    /// and the list of participants.
+    #[error(
+        "{} belongs to a node with shards, and may hold only a part of a transaction: start a \
+         majority of the old nodes, or restore a backup",
+        .0.display()
+    )]
+    Shards(PathBuf),
+    /// These two survivors belong to different clusters.
+    #[error("{} and {} belong to different clusters", .0[0].display(), .0[1].display())]
+    DifferentClusters([PathBuf; 2]),
+    /// None of the survivors has a group.
+    #[error("none of these directories holds a group: restore a backup")]
+    NoGroups,
+    /// No survivor has an intact replica of this group.
+    #[error(
+        "none of these directories has an intact state of group {0}: add the directory of another \
+         node, or restore a backup"
+    )]
+    GroupLost(GroupId),
 }
 
 /// Creates a cluster of nodes at `addresses` from a backup, in a directory that does not exist yet.
@@ -165,15 +197,38 @@ pub fn restore_unless<A: Runnable>(
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let mut manifest = backup.manifest().clone();
-    manifest.epoch = A::own_epoch(manifest.epoch);
-    let history = History::of_snapshot(manifest);
-    let seed_data = SeedData {
-        history,
-        snapshot: Some(backup),
-        sessions_max: None,
-    };
-    found::<A>(stopped, seed_data, dir, addresses)
+    let groups = vec![SeedData::of_backup::<A>(GROUP, backup)];
+    found::<A>(stopped, groups, dir, addresses)
+}
+
+/// Like [`restore`], for a backup of many groups. Every node of the new cluster gets a replica of
+/// every group, under its old ID and with protocol `A`. Start the nodes as
+/// [hosts](ClusterDir::start_host), with all of them as each group's initial members.
+///
+/// # Errors
+/// [`RecoveryError`].
+pub fn restore_groups<A: Runnable>(
+    backup: &GroupsBackup,
+    dir: &Path,
+    addresses: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    restore_groups_unless::<A>(&AtomicBool::new(false), backup, dir, addresses)
+}
+
+/// Like `restore_groups`, but fails with [`RecoveryError::Stopped`] once `stopped` is true, leaving
+/// no copy of the data behind.
+///
+/// # Errors
+/// [`RecoveryError`].
+pub fn restore_groups_unless<A: Runnable>(
+    stopped: &AtomicBool,
+    backup: &GroupsBackup,
+    dir: &Path,
+    addresses: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    let groups = backup.groups().iter();
+    let groups = groups.map(|(group, backup)| SeedData::of_backup::<A>(*group, backup));
+    found::<A>(stopped, groups.collect(), dir, addresses)
 }
 
 /// Creates a cluster of nodes at `addresses` from all of a survivor's entries, whether known to be
@@ -201,22 +256,55 @@ pub fn recover_unless<A: Runnable>(
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    found::<A>(stopped, survivor.seed_data()?, dir, addresses)
+    let seed_data = SeedData {
+        group: GROUP,
+        ..survivor.seed_data()?
+    };
+    found::<A>(stopped, vec![seed_data], dir, addresses)
+}
+
+/// Like [`recover`], for nodes with many groups. Each group continues from its own
+/// [best](HostSurvivor::best) survivor, so the groups may lose different amounts. The new cluster is
+/// laid out as by [`restore_groups`]. For states on disk, use [`recover_groups_with_state`].
+///
+/// # Errors
+/// [`RecoveryError`].
+pub fn recover_groups<A: Runnable>(
+    hosts: &[HostSurvivor],
+    dir: &Path,
+    addresses: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    recover_groups_unless::<A>(&AtomicBool::new(false), hosts, dir, addresses)
+}
+
+/// Like `recover_groups`, but fails with [`RecoveryError::Stopped`] once `stopped` is true, leaving
+/// no copy of the data behind.
+///
+/// # Errors
+/// [`RecoveryError`].
+pub fn recover_groups_unless<A: Runnable>(
+    stopped: &AtomicBool,
+    hosts: &[HostSurvivor],
+    dir: &Path,
+    addresses: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    let best = HostSurvivor::best(hosts)?;
+    let groups: Result<_, _> = best.iter().map(Survivor::seed_data).collect();
+    found::<A>(stopped, groups?, dir, addresses)
 }
 
 fn found<A: Runnable>(
     stopped: &AtomicBool,
-    mut seed_data: SeedData<'_>,
+    mut groups: Vec<SeedData>,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     if dir.exists() {
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
-    if let Some(snapshot) = seed_data.snapshot
-        && !snapshot.manifest().id.is_self_contained()
-    {
-        return Err(RecoveryError::NeedsState(snapshot.file().to_owned()));
+    let mut snapshots = groups.iter().filter_map(|group| group.snapshot.as_ref());
+    if let Some(checkpoint) = snapshots.find(|found| !found.manifest().id.is_self_contained()) {
+        return Err(RecoveryError::NeedsState(checkpoint.file().to_owned()));
     }
     let member = |node| Member {
         node,
@@ -228,17 +316,27 @@ fn found<A: Runnable>(
         voters: nodes.clone().map(member).collect(),
         ..Membership::default()
     };
-    seed_data.history = seed_data.history.founded_by(&members);
+    for group in &mut groups {
+        group.history = std::mem::take(&mut group.history).founded_by(&members);
+    }
     let cluster = ClusterDir::at(dir, addresses);
     let is_new = cluster.create(|making| {
         for node in nodes {
-            seed::seed::<A>(stopped, &making.data(node), &members, &seed_data)?;
+            seed::seed::<A>(stopped, &making.data(node), &groups)?;
         }
         Ok::<_, RecoveryError>(())
     })?;
     match is_new {
         true => Ok(cluster),
         false => Err(RecoveryError::Exists(dir.to_owned())),
+    }
+}
+
+/// The directory of `group` within the data directory `data`.
+fn group_dir(data: &Path, group: GroupId) -> PathBuf {
+    match group {
+        GROUP => data.to_owned(),
+        _ => data.join(GROUPS).join(group.0.to_string()),
     }
 }
 

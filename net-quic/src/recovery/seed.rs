@@ -1,22 +1,24 @@
-//! Writes the initial snapshot and log into a formatted data directory.
+//! Writes the initial snapshots and log into a formatted data directory.
 
-use super::{RecoveryError, failed};
+use super::{GROUPS, RecoveryError, failed, group_dir};
 use crate::{
     backup::Backup,
-    node::{GROUP, session_limit},
+    naming,
+    node::{GROUP, SNAPSHOTS, disk_state, session_limit},
 };
 use consensus_core::{
-    Lsn, Wire as _,
-    contract::replicated_log::{History, Membership},
+    ClusterId, GroupId, Lsn, Wire as _,
+    contract::replicated_log::History,
     runtime::Runnable,
     storage::{
         Append, Completion, Disk as _, DiskFailure,
-        founding::{Founders, Founding},
+        founding::Founding,
         snapshots::{SnapshotError, SnapshotStore},
-        wal::{self, RealFileSystem, Wal},
+        wal::{self, FileSystem as _, RealFileSystem, Wal},
     },
 };
 use std::{
+    collections::BTreeMap,
     io,
     path::Path,
     sync::{
@@ -28,28 +30,99 @@ use std::{
 /// Bytes of records per WAL append.
 const BATCH: usize = 8 << 20;
 
-/// The initial state of a new cluster.
-pub(super) struct SeedData<'a> {
+/// The initial state of a new group.
+pub(super) struct SeedData {
+    pub(super) group: GroupId,
     pub(super) history: History,
-    pub(super) snapshot: Option<&'a Backup>,
+    pub(super) snapshot: Option<Backup>,
     /// The old group's initial session limit, if its nodes recorded it. A snapshot also contains
     /// it.
     pub(super) sessions_max: Option<usize>,
 }
 
-/// Writes `seed_data` into `data`, a formatted directory on which no node has run. Returns early
-/// once `stopped` is true.
+impl SeedData {
+    pub(super) fn of_backup<A: Runnable>(group: GroupId, backup: &Backup) -> Self {
+        let mut manifest = backup.manifest().clone();
+        manifest.epoch = A::own_epoch(manifest.epoch);
+        Self {
+            group,
+            history: History::of_snapshot(manifest),
+            snapshot: Some(backup.clone()),
+            sessions_max: None,
+        }
+    }
+}
+
+/// Writes `groups` into `data`, a directory of a new [`ClusterDir`](crate::ClusterDir) on which no
+/// node has run. Returns early once `stopped` is true.
 pub(super) fn seed<A: Runnable>(
     stopped: &AtomicBool,
     data: &Path,
-    members: &Membership,
-    seed_data: &SeedData<'_>,
+    groups: &[SeedData],
 ) -> Result<(), RecoveryError> {
-    let mut history = seed_data.history.clone();
+    let files = RealFileSystem;
     let (identity, _) = wal::whose(data)?;
-    if let (Some(manifest), Some(backup)) = (&mut history.snapshot, seed_data.snapshot) {
-        let directory = data.join(crate::node::SNAPSHOTS);
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory, identity.cluster)?;
+    // The file names the initial members and their disks, which are the same for every group.
+    let mut founding = Founding::read(&files, data)?.unwrap_or_default();
+    founding.protocol = Some(A::NAME.to_owned());
+    let progress = Progress::default();
+    let mut opened = Wal::open(data, identity, wal::Options::default(), progress.clone())?;
+    let mut lasts = Vec::new();
+    for seed_data in groups {
+        let (group, dir) = (seed_data.group, group_dir(data, seed_data.group));
+        if group != GROUP {
+            for dir in [&data.join(GROUPS), &dir] {
+                let created = files.create_dir(dir).and_then(|()| naming::sync_name(dir));
+                created.map_err(failed("creating", dir))?;
+            }
+        }
+        let history = copy_snapshot(stopped, &dir, identity.cluster, seed_data)?;
+        let records = A::founded_on(&history).ok_or(RecoveryError::NoLog(A::NAME))?;
+        let mut batch = Append::new(group, opened.durable(group).next());
+        for record in records {
+            if batch.bytes.len() >= BATCH {
+                let next = Append::new(group, batch.last().next());
+                opened
+                    .wal
+                    .append(forced(std::mem::replace(&mut batch, next)));
+            }
+            batch.push(|out| record.encode(out));
+        }
+        lasts.push((group, batch.last()));
+        opened.wal.append(forced(batch));
+        if let Some(sessions_max) = seed_data.sessions_max {
+            let written = session_limit::write(&files, &dir, sessions_max);
+            written.map_err(failed("writing the session limit into", &dir))?;
+        }
+        let marked = disk_state::mark_unstarted(&files, &dir);
+        marked.map_err(failed("marking as new", &dir))?;
+        let written = founding.write(&files, &dir);
+        written.map_err(failed("writing the initial members into", &dir))?;
+    }
+    // Dropping the WAL writes and syncs pending appends.
+    drop(opened);
+    let status = progress.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_durable = |(group, last): &(GroupId, Lsn)| status.durable.get(group) >= Some(last);
+    match &status.failure {
+        None if lasts.iter().all(is_durable) => Ok(()),
+        failure => {
+            let why = failure.clone().unwrap_or("the disk is full".to_owned());
+            Err(failed("writing the log in", data)(io::Error::other(why)))
+        }
+    }
+}
+
+/// Copies the group's snapshot, if it has one, into its directory `dir`. Returns the history that
+/// refers to the copy.
+fn copy_snapshot(
+    stopped: &AtomicBool,
+    dir: &Path,
+    cluster: ClusterId,
+    seed_data: &SeedData,
+) -> Result<History, RecoveryError> {
+    let mut history = seed_data.history.clone();
+    if let (Some(manifest), Some(backup)) = (&mut history.snapshot, &seed_data.snapshot) {
+        let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(SNAPSHOTS), cluster)?;
         let mut damage = None::<SnapshotError>;
         let chunks = backup.chunks()?;
         let chunks = chunks.take_while(|_| !stopped.load(Relaxed));
@@ -61,55 +134,9 @@ pub(super) fn seed<A: Runnable>(
         *manifest = kept;
     }
     // This also catches a snapshot that was truncated by the cancellation above.
-    if stopped.load(Relaxed) {
-        return Err(RecoveryError::Stopped);
-    }
-    let records = A::founded_on(&history).ok_or(RecoveryError::NoLog(A::NAME))?;
-    write::<A>(data, identity, &records)?;
-    let files = RealFileSystem;
-    if let Some(sessions_max) = seed_data.sessions_max {
-        let written = session_limit::write(&files, data, sessions_max);
-        written.map_err(failed("writing the session limit into", data))?;
-    }
-    let marked = crate::node::disk_state::mark_unstarted(&files, data);
-    marked.map_err(failed("marking as new", data))?;
-    let mut founding = Founding::read(&files, data)?.unwrap_or_default();
-    founding.protocol = Some(A::NAME.to_owned());
-    let founders = members.voters.iter().map(|member| member.node);
-    founding.founders = Founders::Nodes(founders.collect());
-    founding
-        .write(&files, data)
-        .map_err(failed("writing the initial members into", data))
-}
-
-fn write<A: Runnable>(
-    data: &Path,
-    identity: wal::Identity,
-    records: &[A::Record],
-) -> Result<(), RecoveryError> {
-    let progress = Progress::default();
-    let mut opened = Wal::open(data, identity, wal::Options::default(), progress.clone())?;
-    let mut batch = Append::new(GROUP, opened.durable(GROUP).next());
-    for record in records {
-        batch.push(|out| record.encode(out));
-        if batch.bytes.len() >= BATCH {
-            let next = Append::new(GROUP, batch.last().next());
-            opened
-                .wal
-                .append(forced(std::mem::replace(&mut batch, next)));
-        }
-    }
-    let last = batch.last();
-    opened.wal.append(forced(batch));
-    // Dropping the WAL writes and syncs pending appends.
-    drop(opened);
-    let progress = progress.0.lock().unwrap_or_else(PoisonError::into_inner);
-    match &progress.failure {
-        None if progress.durable >= last => Ok(()),
-        failure => {
-            let why = failure.clone().unwrap_or("the disk is full".to_owned());
-            Err(failed("writing the log in", data)(io::Error::other(why)))
-        }
+    match stopped.load(Relaxed) {
+        true => Err(RecoveryError::Stopped),
+        false => Ok(history),
     }
 }
 
@@ -126,14 +153,15 @@ struct Progress(Arc<Mutex<WalStatus>>);
 
 #[derive(Default)]
 struct WalStatus {
-    durable: Lsn,
+    durable: BTreeMap<GroupId, Lsn>,
     failure: Option<String>,
 }
 
 impl Completion for Progress {
-    fn durable(&self, _: consensus_core::GroupId, lsn: Lsn) {
+    fn durable(&self, group: GroupId, lsn: Lsn) {
         let mut status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        status.durable = status.durable.max(lsn);
+        let durable = status.durable.entry(group).or_default();
+        *durable = lsn.max(*durable);
     }
 
     fn failed(&self, failure: DiskFailure) {

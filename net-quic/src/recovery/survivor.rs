@@ -1,29 +1,32 @@
 //! Reads a surviving node of a cluster that has lost its quorum.
 
-use super::{RecoveryError, failed, seed::SeedData};
+use super::{
+    RecoveryError, failed, group_dir,
+    seed::SeedData,
+    stopped_node::{StoppedNode, read_founding},
+};
 use crate::{
     backup::Backup,
     node::{GROUP, SNAPSHOTS, other_groups, session_limit},
 };
-use bytes::Bytes;
 use consensus_core::{
-    Boot, ClusterId, Index, Lsn, Members, NodeId, Wire as _,
+    Boot, ClusterId, DecodeError, GroupId, Index, Members, NodeId, Wire as _,
     contract::replicated_log::{History, Manifest},
     runtime::Runnable,
     sorted::SortedMap,
     storage::{
+        Recovered,
         founding::{Founders, Founding},
-        wal::{self, FileSystem as _, OpenError, RealFileSystem},
+        wal::RealFileSystem,
     },
 };
 use std::{
-    fmt,
-    fs::{self, File, TryLockError},
-    io,
+    fmt, io,
     path::{Path, PathBuf},
 };
 
-/// A stopped node's data directory, read without modifying it.
+/// A stopped node's replica of one group, read without modifying it. For a node with many groups,
+/// see [`HostSurvivor`](super::HostSurvivor).
 ///
 /// It holds every acknowledged write only if this node was part of every quorum. The lost nodes may
 /// have acknowledged entries after its last one, and this cannot be detected.
@@ -32,6 +35,7 @@ pub struct Survivor {
     dir: PathBuf,
     cluster: ClusterId,
     node: NodeId,
+    group: GroupId,
     history: History,
     /// The snapshot that the log starts from.
     snapshot: Option<Backup>,
@@ -64,30 +68,20 @@ impl Survivor {
     }
 
     fn read_log<A: Runnable>(dir: &Path, may_be_damaged: bool) -> Result<Self, RecoveryError> {
-        let mut log = wal::inspect(dir)?;
-        // Hold the lock until everything is read. A copied directory may lack the lock file.
-        let lock = dir.join("lock");
-        let locked = lock
-            .exists()
-            .then(|| or_lock_read_only(&lock, RealFileSystem.lock(&lock)));
-        let locked = locked.transpose().map_err(failed("locking", &lock))?;
-        // A running node also locks the directory itself, in case the file is missing.
-        let directory = RealFileSystem.lock_dir(dir).ok();
-        let held = [locked.flatten(), directory];
-        if held.iter().any(|locked| matches!(locked, Some(None))) {
-            let dir = dir.to_owned();
-            return Err(OpenError::Locked { dir }.into());
-        }
-        let problem = log.problem.take();
-        let before_damage = match &problem {
-            Some(_) if may_be_damaged => wal::read_damaged_group(&RealFileSystem, dir, GROUP)?,
-            _ => Vec::new(),
+        let mut stopped = StoppedNode::open(dir)?;
+        let problem = stopped.log.problem.take();
+        let is_damaged = problem.is_some();
+        let records = match is_damaged && !may_be_damaged {
+            true => Vec::new(),
+            false => {
+                let mut records = stopped.records([GROUP].into(), is_damaged)?;
+                records.remove(&GROUP).unwrap_or_default()
+            }
         };
-        let is_damaged = !before_damage.is_empty();
-        if let Some(problem) = problem.filter(|_| !is_damaged) {
+        if let Some(problem) = problem.filter(|_| records.is_empty()) {
             return Err(problem.into());
         }
-        let groups = other_groups(&log).map_err(|error| RecoveryError::Records {
+        let groups = other_groups(&stopped.log).map_err(|error| RecoveryError::Records {
             dir: dir.to_owned(),
             reason: error.to_string(),
         })?;
@@ -97,79 +91,94 @@ impl Survivor {
                 groups,
             });
         }
-        let founding = match Founding::read(&RealFileSystem, dir) {
-            // Recovery does not depend on this file.
-            Err(OpenError::Damaged(_) | OpenError::Io { .. }) => Founding::default(),
-            founding => founding?.unwrap_or_default(),
-        };
-        if let Some(found) = founding.protocol.as_ref().filter(|name| *name != A::NAME) {
+        let founding = read_founding(dir)?;
+        Self::of_records::<A>(&stopped, GROUP, founding, records, is_damaged)
+    }
+
+    /// Recovers the node's replica of `group` from its records.
+    pub(super) fn of_records<A: Runnable>(
+        stopped: &StoppedNode,
+        group: GroupId,
+        founding: Founding,
+        mut records: Vec<Recovered>,
+        is_damaged: bool,
+    ) -> Result<Self, RecoveryError> {
+        let (dir, node) = (group_dir(&stopped.log.dir, group), stopped.log.node);
+        if let Some(found) = founding.protocol.filter(|name| name != A::NAME) {
+            let expected = A::NAME;
             return Err(RecoveryError::OtherProtocol {
-                dir: dir.to_owned(),
-                found: found.clone(),
-                expected: A::NAME,
+                dir,
+                found,
+                expected,
             });
         }
-        let released = log.segments.iter().flat_map(|segment| &segment.released);
-        let released = released.filter(|(group, _)| **group == GROUP);
-        let from = released
-            .map(|(_, before)| *before)
-            .max()
-            .unwrap_or_default();
         let invalid_records = |reason: String| RecoveryError::Records {
-            dir: dir.to_owned(),
+            dir: dir.clone(),
             reason,
         };
-        let found: Vec<_> = match is_damaged {
-            true => {
-                let found = before_damage.into_iter();
-                found.map(|record| (record.lsn, record.bytes)).collect()
-            }
-            false => records_from(dir, from)?,
-        };
-        let mut records = Vec::new();
-        for (lsn, bytes) in found {
-            let record = A::Record::decode(bytes);
-            records.push((
-                lsn,
-                record.map_err(|error| invalid_records(error.to_string()))?,
-            ));
-        }
+        // These belong to an earlier replica that was removed from this node.
+        records.retain(|record| record.lsn > founding.removed);
+        let decode = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
+        let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
+        let records = records.map_err(|error| invalid_records(error.to_string()))?;
         // The initial members affect only the old group's membership, which is not carried over.
         let founders = match founding.founders {
             Founders::Nodes(nodes) => Members::new(nodes),
-            Founders::Unknown | Founders::InLog => Members::new([log.node]),
+            Founders::Unknown | Founders::InLog => Members::new([node]),
         };
         let founders = founders.map_err(|error| invalid_records(error.to_string()))?;
-        let config = A::config(&A::Options::default(), &founders, log.node);
-        let node = A::recover(config.map_err(invalid_records)?, Boot(0), records);
-        let node = node.map_err(|error| invalid_records(error.to_string()))?;
-        let history = node.history().ok_or(RecoveryError::NoLog(A::NAME))?;
+        let config = A::config(&A::Options::default(), &founders, node);
+        let replica = A::recover(config.map_err(invalid_records)?, Boot(0), records);
+        let replica = replica.map_err(|error| invalid_records(error.to_string()))?;
+        let history = replica.history().ok_or(RecoveryError::NoLog(A::NAME))?;
         let manifest = history.snapshot.as_ref();
         let snapshot = manifest.map(|m| Backup::in_folder(&dir.join(SNAPSHOTS), m));
-        let snapshot = snapshot.transpose()?;
-        let sessions_max = session_limit::read(&RealFileSystem, dir);
-        Ok(Self {
-            dir: dir.to_owned(),
+        Ok(Self::new(
+            stopped,
+            group,
+            history,
+            snapshot.transpose()?,
+            is_damaged,
+        ))
+    }
+
+    /// The state of a replica of which only `snapshot` is left.
+    pub(super) fn of_snapshot(stopped: &StoppedNode, group: GroupId, snapshot: Backup) -> Self {
+        let history = History::of_snapshot(snapshot.manifest().clone());
+        Self::new(stopped, group, history, Some(snapshot), true)
+    }
+
+    fn new(
+        StoppedNode { log, .. }: &StoppedNode,
+        group: GroupId,
+        history: History,
+        snapshot: Option<Backup>,
+        is_damaged: bool,
+    ) -> Self {
+        let sessions_max = session_limit::read(&RealFileSystem, &group_dir(&log.dir, group));
+        Self {
+            dir: log.dir.clone(),
             cluster: log.cluster,
             node: log.node,
+            group,
             history,
             snapshot,
             sessions_max: sessions_max.map_err(|error| error.to_string()),
             is_damaged,
-        })
+        }
     }
 
     /// Copies the group's session limit to survivors whose `sessions` file is missing or corrupt,
-    /// from another survivor of the same cluster. Without the limit, [`recover`](super::recover)
+    /// from another survivor of the same group. Without the limit, [`recover`](super::recover)
     /// may reject a survivor.
     pub fn share_session_limit(survivors: &mut [Self]) {
         let known = survivors.iter().filter_map(|survivor| {
             let sessions_max = survivor.sessions_max.as_ref().ok()?.as_ref()?;
-            Some((survivor.cluster, *sessions_max))
+            Some(((survivor.cluster, survivor.group), *sessions_max))
         });
         let known: SortedMap<_, _> = known.collect();
         for survivor in survivors {
-            if let Some(sessions_max) = known.get(&survivor.cluster)
+            if let Some(sessions_max) = known.get(&(survivor.cluster, survivor.group))
                 && !matches!(survivor.sessions_max, Ok(Some(_)))
             {
                 survivor.sessions_max = Ok(Some(*sessions_max));
@@ -206,6 +215,12 @@ impl Survivor {
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
+    }
+
+    /// The group; 0 on a single-group node.
+    #[must_use]
+    pub const fn group(&self) -> GroupId {
+        self.group
     }
 
     /// Whether the log is corrupt and this is the state before the corruption. No node can start
@@ -249,19 +264,20 @@ impl Survivor {
     ///
     /// # Errors
     /// If the session limit is unknown because its file is corrupt and there is no snapshot.
-    pub(super) fn seed_data(&self) -> Result<SeedData<'_>, RecoveryError> {
+    pub(super) fn seed_data(&self) -> Result<SeedData, RecoveryError> {
         let sessions_max = match &self.sessions_max {
             Ok(sessions_max) => *sessions_max,
             // The snapshot also contains the limit.
             Err(_) if self.snapshot.is_some() => None,
             Err(why) => {
-                let file = session_limit::file(&self.dir);
+                let file = session_limit::file(&group_dir(&self.dir, self.group));
                 return Err(failed("reading", &file)(io::Error::other(why.clone())));
             }
         };
         Ok(SeedData {
+            group: self.group,
             history: self.history.clone(),
-            snapshot: self.snapshot.as_ref(),
+            snapshot: self.snapshot.clone(),
             sessions_max,
         })
     }
@@ -279,45 +295,6 @@ impl fmt::Display for Survivor {
             self.committed()
         )
     }
-}
-
-/// If locking failed on a read-only mount, locks the file without opening it for writing: a node on
-/// this machine may still write to the disk through another mount. Returns `None` if locking is not
-/// possible at all.
-fn or_lock_read_only(file: &Path, locked: io::Result<Lock>) -> io::Result<Option<Lock>> {
-    match locked {
-        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
-            let file = File::open(file)?;
-            match file.try_lock() {
-                Ok(()) => Ok(Some(Some(Box::new(file)))),
-                Err(TryLockError::WouldBlock) => Ok(Some(None)),
-                Err(TryLockError::Error(_)) => Ok(None),
-            }
-        }
-        locked => locked.map(Some),
-    }
-}
-
-/// `None` if another process holds the lock.
-type Lock = Option<Box<dyn Send>>;
-
-/// Reads the group's raw records, starting at `from`.
-fn records_from(dir: &Path, from: Lsn) -> Result<Vec<(Lsn, Bytes)>, RecoveryError> {
-    let mut files = SortedMap::<PathBuf, Bytes>::new();
-    let mut records = Vec::new();
-    let places = wal::places(dir).map_err(|error: OpenError| RecoveryError::from(error))?;
-    for place in places {
-        if place.group != GROUP || place.lsn < from {
-            continue;
-        }
-        if !files.contains_key(&place.file) {
-            let whole = fs::read(&place.file).map_err(failed("reading", &place.file))?;
-            files.insert(place.file.clone(), whole.into());
-        }
-        let (begin, end) = (place.offset as usize, (place.offset + place.bytes) as usize);
-        records.push((place.lsn, files[&place.file].slice(begin..end)));
-    }
-    Ok(records)
 }
 
 #[cfg(test)]
@@ -344,6 +321,7 @@ mod tests {
             dir: PathBuf::new(),
             cluster: ClusterId(7),
             node: NodeId(node),
+            group: GROUP,
             history,
             snapshot: None,
             sessions_max: Ok(None),
@@ -352,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_under_an_older_authority_may_lack_what_a_snapshot_has() {
+    fn a_log_of_an_older_epoch_may_lack_entries_of_a_snapshot() {
         let snapshot = |index, term| Manifest {
             id: SnapshotId(1),
             index: Index(index),
@@ -368,13 +346,13 @@ mod tests {
 
     /// One flipped bit in a tiny file must not make all survivors' data unrecoverable.
     #[test]
-    fn a_damaged_limit_of_sessions_stops_only_a_recovery_that_needs_it() {
+    fn a_damaged_session_limit_stops_only_a_recovery_that_needs_it() {
         let damaged = || Survivor {
             sessions_max: Err("it is damaged".to_owned()),
             ..survivor(1, 100, 1, 100)
         };
-        let refused = damaged().seed_data().map(|_| ()).unwrap_err().to_string();
-        assert!(refused.contains("sessions") && refused.ends_with("it is damaged"));
+        let error = damaged().seed_data().map(|_| ()).unwrap_err().to_string();
+        assert!(error.contains("sessions") && error.ends_with("it is damaged"));
         let knows = Survivor {
             sessions_max: Ok(Some(7)),
             ..survivor(2, 90, 1, 80)
@@ -387,21 +365,6 @@ mod tests {
         Survivor::share_session_limit(&mut survivors);
         assert_eq!(survivors[0].seed_data().unwrap().sessions_max, Some(7));
         assert!(survivors[2].seed_data().is_err(), "of another cluster");
-    }
-
-    /// A failing disk should be mounted read-only before it is read.
-    #[test]
-    fn a_disk_that_is_mounted_read_only_is_locked_without_a_write() {
-        let file = std::env::temp_dir().join(format!("survivor-lock-{}", std::process::id()));
-        let held = RealFileSystem.lock(&file).unwrap();
-        let refused = |kind: io::ErrorKind| or_lock_read_only(&file, Err(kind.into()));
-        let found = refused(io::ErrorKind::ReadOnlyFilesystem).unwrap();
-        assert!(matches!(found, Some(None)), "a node runs on it");
-        drop(held);
-        let found = refused(io::ErrorKind::ReadOnlyFilesystem).unwrap();
-        assert!(matches!(found, Some(Some(_))), "no node does");
-        assert!(refused(io::ErrorKind::PermissionDenied).is_err());
-        fs::remove_file(&file).unwrap();
     }
 
     #[test]

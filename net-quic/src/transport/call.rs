@@ -41,6 +41,9 @@ pub(crate) enum ClientRequest {
 pub(crate) const BACKUPS_SINCE: u8 = 3;
 /// The first wire version whose clients can address a group.
 pub(crate) const GROUPS_SINCE: u8 = 4;
+/// No group has this ID. A status request for it returns the status of the host, which lists its
+/// groups, even while group 0 runs. Since release 0.1.2.
+pub(crate) const WHOLE_HOST: GroupId = GroupId(u32::MAX);
 /// The wire tag of [`ClientRequest::Of`].
 const OF: u8 = 7;
 

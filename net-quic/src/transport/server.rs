@@ -1,7 +1,7 @@
 //! Serves clients: concurrent calls on one stream, with responses in any order.
 
 use crate::pki::identity::Role;
-use crate::transport::call::{ClientRequest, ClientResponse};
+use crate::transport::call::{ClientRequest, ClientResponse, WHOLE_HOST};
 use crate::transport::frame::Frames;
 use crate::transport::group_view::GroupView;
 use crate::transport::handshake::{Established, Refused};
@@ -384,7 +384,8 @@ fn begin<G: Gateway>(
         if let Some(other) = shared.service_of(group) {
             return other.ask(shared, role, request);
         }
-        if group != GroupId::default() {
+        let asks_host = group == WHOLE_HOST && matches!(request, ClientRequest::Inspect { .. });
+        if group != GroupId::default() && !(asks_host && service.is_host) {
             return no_replica(group, request);
         }
     }

@@ -3,14 +3,18 @@
 
 use crate::cluster::{PATIENCE, until};
 use bytes::Bytes;
-use consensus_core::{Index, NodeId, OnDisk, StateMachine};
+use consensus_core::{
+    ClientId, GroupId, Index, NodeId, OnDisk, Sequence, StateMachine,
+    service::{Answer, Refusal},
+    storage::wal,
+};
 use multipaxos::MultiPaxos;
 use net_quic::{
     ClusterDir,
     backup::{Backup, BackupOptions},
-    node::LogProtocol,
+    node::{Host, LogProtocol, ReplicaNode, ReplicaSettings, StartError},
     processes::free_addresses,
-    recovery::{self, RecoveryError, Survivor},
+    recovery::{self, HostSurvivor, RecoveryError, Survivor},
     testing::TestCluster,
 };
 use raft::Raft;
@@ -206,6 +210,119 @@ async fn raft_recovers_from_a_survivor_and_its_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn multipaxos_recovers_from_a_survivor_and_its_state() {
     recovers::<MultiPaxos>().await;
+}
+
+/// The records behind the damage may have overwritten the entries before it, so these must not be
+/// taken for the commands that the state has applied.
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log() {
+    let (mut cluster, state) = truncated::<Raft>().await;
+    let call = async |cluster: &ClusterDir, sequence| {
+        let client = cluster.client().unwrap();
+        let called = client.call(ClientId(7), Sequence(sequence), Bytes::new(), PATIENCE);
+        called.await.unwrap()
+    };
+    call(cluster.dir(), 0).await;
+    assert_eq!(call(cluster.dir(), 1).await, Answer::Done("11".into()));
+    let (state, data) = (state.copy(), cluster.dir().data(NodeId(1)));
+    let records = wal::places(&data).unwrap().len();
+    for sequence in 2..6 {
+        call(cluster.dir(), sequence).await;
+    }
+    cluster.stop(NodeId(1)).await;
+    let damaged = &wal::places(&data).unwrap()[records];
+    let mut bytes = fs::read(&damaged.file).unwrap();
+    bytes[damaged.offset as usize] ^= 1;
+    fs::write(&damaged.file, bytes).unwrap();
+    let survivor = Survivor::read_damaged::<Raft>(&data).unwrap();
+    assert!(survivor.is_damaged() && state.applied() <= survivor.last());
+
+    let (new, addresses) = (data.with_extension("recovered"), free_addresses(1));
+    let is_known_committed = state.applied() <= survivor.committed();
+    let new = recovery::recover_with_state::<Raft, _>(&survivor, state, &new, &addresses).unwrap();
+    let node = new
+        .start::<Raft, _>(NodeId(1), Counter::default())
+        .await
+        .unwrap();
+    let is_expired = call(&new, 1).await == Answer::Refused(Refusal::SessionExpired);
+    // On a stalled machine the idle leader may have recorded its commit index in time.
+    assert_eq!(is_expired, !is_known_committed);
+    assert_eq!(write(&new, 1).await, 12);
+    node.shutdown().await.unwrap();
+}
+
+/// Starts a host whose groups 1 and 2 have these states.
+async fn start_host(
+    cluster: &ClusterDir,
+    states: &[Counter; 2],
+) -> (Host, Vec<Result<ReplicaNode<Raft>, StartError>>) {
+    let settings = cluster.host_settings(NodeId(1)).unwrap();
+    let (host, mut replicas) = (cluster.start_host(settings).await.unwrap(), Vec::new());
+    for (group, state) in (1..).map(GroupId).zip(states) {
+        let settings = ReplicaSettings::new(group, [NodeId(1)]);
+        replicas.push(
+            host.start_replica(settings, cluster.log_limits(), state.clone())
+                .await,
+        );
+    }
+    (host, replicas)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_group_of_a_host_is_recovered_with_its_own_state() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
+    let old = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
+    let (old, states) = (old.with_snapshot_every(COMMAND.len()), Default::default());
+    let count = async |cluster: &ClusterDir, group| {
+        let client = cluster.client().unwrap().group(GroupId(group));
+        client
+            .session(PATIENCE)
+            .await
+            .unwrap()
+            .call(&COMMAND[..])
+            .await
+            .unwrap()
+    };
+    let (host, replicas) = start_host(&old, &states).await;
+    for group in [1, 1, 1, 2, 2, 2, 2] {
+        count(&old, group).await;
+    }
+    until("the logs are truncated", || {
+        let mut logs = replicas
+            .iter()
+            .map(|replica| replica.as_ref().unwrap().status().log);
+        logs.all(|log| log.is_some_and(|log| log.base > Index::ZERO))
+    })
+    .await;
+    host.shutdown().await;
+
+    let hosts = [HostSurvivor::read::<Raft>(&old.data(NodeId(1))).unwrap()];
+    let new = dir.path().join("new");
+    let error = recovery::recover_groups::<Raft>(&hosts, &new, &addresses).unwrap_err();
+    assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
+    let recover = |state_of: fn(u32) -> u32| {
+        let open = |survivor: &Survivor| Ok(states[state_of(survivor.group().0) as usize].clone());
+        recovery::recover_groups_with_state::<Raft, _>(&hosts, open, &new, &addresses)
+    };
+    let error = recover(|group| 2 - group).unwrap_err();
+    assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
+    let new = recover(|group| group - 1).unwrap();
+
+    // An old state would skip the new log's commands, even if it does not store its owner.
+    states.iter().for_each(|state| state.stored().owner = None);
+    let (host, replicas) = start_host(&new, &states).await;
+    assert!(
+        replicas
+            .iter()
+            .all(|replica| matches!(replica, Err(StartError::ForeignState { .. })))
+    );
+    host.shutdown().await;
+    let (host, _replicas) = start_host(&new, &Default::default()).await;
+    assert_eq!(
+        (count(&new, 1).await, count(&new, 2).await),
+        ("4".into(), "5".into())
+    );
+    host.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

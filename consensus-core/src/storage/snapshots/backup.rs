@@ -11,16 +11,21 @@ use std::{
     boxed::Box,
     fs::{self, File},
     io,
+    ops::Range,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     vec::Vec,
 };
+
+const WHOLE_FILE: Range<u64> = 0..u64::MAX;
 
 /// A verified snapshot file: the state of a replicated log at one index, including the client
 /// sessions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Backup {
     file: PathBuf,
+    /// The bytes of `file` that hold the snapshot.
+    section: Range<u64>,
     cluster: ClusterId,
     manifest: Manifest,
     chunks: u64,
@@ -42,7 +47,18 @@ impl Backup {
     /// # Errors
     /// The same as [`verify`](Self::verify).
     pub fn verify_open(opened: File, file: &Path) -> Result<Self, SnapshotError> {
-        let found = Self::verify_any(opened, file)?;
+        Self::verify_section(opened, file, WHOLE_FILE)
+    }
+
+    /// Like [`verify_open`](Self::verify_open), for a snapshot that is embedded in a larger file.
+    /// The offsets in errors are relative to `section`.
+    #[doc(hidden)]
+    pub fn verify_section(
+        opened: File,
+        file: &Path,
+        section: Range<u64>,
+    ) -> Result<Self, SnapshotError> {
+        let found = Self::verify_any(opened, file, section)?;
         match found.manifest.id.is_self_contained() {
             true => Ok(found),
             false => Err(SnapshotError::NotSelfContained { file: found.file }),
@@ -50,8 +66,9 @@ impl Backup {
     }
 
     /// Verifies a full snapshot or a checkpoint.
-    fn verify_any(opened: File, file: &Path) -> Result<Self, SnapshotError> {
-        let (mut scanner, cluster) = scan(opened, file)?;
+    fn verify_any(opened: File, file: &Path, section: Range<u64>) -> Result<Self, SnapshotError> {
+        let (mut scanner, cluster) = scan(opened, file, section.clone())?;
+        let section = section.start..section.start + scanner.length();
         let mut chunks = 0;
         let manifest = loop {
             match scanner.next()? {
@@ -61,6 +78,7 @@ impl Backup {
         };
         Ok(Self {
             file: file.to_owned(),
+            section,
             cluster,
             manifest,
             chunks,
@@ -75,7 +93,7 @@ impl Backup {
     pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
         let file = snapshot_dir.join(super::name(manifest, super::WHOLE));
         let opened = File::open(&file).map_err(io_error("open", &file))?;
-        let found = Self::verify_any(opened, &file)?;
+        let found = Self::verify_any(opened, &file, WHOLE_FILE)?;
         if (found.manifest.id, found.manifest.index) == (manifest.id, manifest.index) {
             return Ok(found);
         }
@@ -141,7 +159,7 @@ impl Backup {
     ) -> Result<impl Iterator<Item = Result<Bytes, SnapshotError>> + Send + use<>, SnapshotError>
     {
         let opened = File::open(&self.file).map_err(io_error("open", &self.file))?;
-        let (mut scanner, _) = scan(opened, &self.file)?;
+        let (mut scanner, _) = scan(opened, &self.file, self.section.clone())?;
         let verified = (self.manifest.id, self.manifest.index);
         let (mut left, mut has_ended) = (self.chunks, false);
         Ok(core::iter::from_fn(move || {
@@ -165,12 +183,16 @@ impl Backup {
     }
 }
 
-fn scan(opened: File, file: &Path) -> Result<(Scanner, ClusterId), SnapshotError> {
-    Scanner::of_any_cluster(Box::new(ReadOnly(opened)), file.to_owned())
+fn scan(
+    opened: File,
+    file: &Path,
+    section: Range<u64>,
+) -> Result<(Scanner, ClusterId), SnapshotError> {
+    Scanner::of_any_cluster(Box::new(ReadOnly(opened, section)), file.to_owned())
 }
 
-/// A read-only file handle, because backups may be on read-only storage.
-struct ReadOnly(File);
+/// A read-only view of a section of a file, because backups may be on read-only storage.
+struct ReadOnly(File, Range<u64>);
 
 fn refused<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
@@ -178,8 +200,10 @@ fn refused<T>() -> io::Result<T> {
 
 impl LogFile for ReadOnly {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        let offset = self.1.start.saturating_add(offset);
+        let count = self.1.end.saturating_sub(offset).min(bytes.len() as u64) as usize;
         loop {
-            match self.0.read_at(bytes, offset) {
+            match self.0.read_at(&mut bytes[..count], offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 read => return read,
             }
@@ -187,7 +211,8 @@ impl LogFile for ReadOnly {
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        let end = self.0.metadata()?.len().min(self.1.end);
+        Ok(end.saturating_sub(self.1.start))
     }
 
     fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {

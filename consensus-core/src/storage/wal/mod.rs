@@ -124,7 +124,9 @@ pub use file_system::{FileSystem, LogFile, RealFileSystem};
 pub use inspect::{FlawReport, Inspection, Range, SegmentReport, inspect, inspect_on, whose};
 pub use open::{LOST_AND_FOUND, Opened, Report, format, format_on};
 pub use places::{RecordPlace, places, places_on};
-pub use read::{read_damaged_group, read_group, read_short_groups, read_unwritten_group};
+pub use read::{
+    read_damaged_group, read_damaged_groups, read_group, read_short_groups, read_unwritten_group,
+};
 pub use recover::TornTail;
 
 use super::{Append, Completion, Disk, GroupRecords, RecordReader, files::Files};

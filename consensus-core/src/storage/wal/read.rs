@@ -9,7 +9,13 @@ use crate::{
     GroupId, Lsn,
     storage::{Recovered, files::Files},
 };
-use std::{collections::BTreeMap, path::Path, thread, time::Duration, vec::Vec};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    thread,
+    time::Duration,
+    vec::Vec,
+};
 
 /// The writer may create or delete a segment while the files are being read, so reads are retried.
 const ATTEMPTS: u32 = 20;
@@ -90,13 +96,25 @@ pub fn read_damaged_group(
     dir: &Path,
     group: GroupId,
 ) -> Result<Vec<Recovered>, OpenError> {
+    let mut records = read_damaged_groups(files, dir, [group].into())?;
+    Ok(records.remove(&group).unwrap_or_default())
+}
+
+/// Like [`read_damaged_group`], but for several groups in one pass.
+///
+/// # Errors
+/// The same as [`read_damaged_group`].
+pub fn read_damaged_groups(
+    files: &dyn FileSystem,
+    dir: &Path,
+    groups: BTreeSet<GroupId>,
+) -> Result<BTreeMap<GroupId, Vec<Recovered>>, OpenError> {
     let system = Files(files);
     let found = names(system, dir)?;
     let stored = identity(system, dir, &found, None)?;
-    let wanted = Wanted::Newest([group].into(), usize::MAX);
-    let mut log = recover_damaged(system, dir, &found, stored, wanted)?;
-    let records = log.records.by_group.remove(&group);
-    Ok(records.unwrap_or_default())
+    let wanted = Wanted::Newest(groups, usize::MAX);
+    let log = recover_damaged(system, dir, &found, stored, wanted)?;
+    Ok(log.records.by_group)
 }
 
 fn records(read: BTreeMap<GroupId, Read>) -> Vec<Recovered> {

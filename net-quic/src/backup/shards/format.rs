@@ -10,13 +10,12 @@
 //! Each check is a prefix of the SHA-256 of all preceding bytes, so missing or reordered frames are
 //! detected.
 
-use super::super::SnapshotError;
+use super::super::{SnapshotError, failed};
 use bytes::Bytes;
 use consensus_core::{ClusterId, Decoder, Field};
 use ring::digest::{Context, SHA256};
 use std::{
     fs::File,
-    io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
@@ -166,22 +165,10 @@ impl Reader {
     }
 }
 
-/// Builds the error of a failed I/O operation, for `map_err`.
-pub(super) fn failed(
-    operation: &'static str,
-    file: &Path,
-) -> impl FnOnce(io::Error) -> SnapshotError {
-    move |error| SnapshotError::Io {
-        operation,
-        file: file.to_owned(),
-        reason: error.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::target::tests::TestDirectory;
+    use tempfile::TempDir;
 
     /// A file written by release 0.1.1. Every later release must be able to read it.
     const VERSION_1: &[u8] = b"CSHARDBK\x01\0\0\0\x14\0\0\0\x07\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x03\0\0\0\xbc\xa5\x5f\x93\x04Su\xcd\
@@ -195,10 +182,10 @@ mod tests {
     }
 
     fn read(
-        directory: &TestDirectory,
+        directory: &TempDir,
         bytes: &[u8],
     ) -> Result<(ClusterId, u32, Vec<Page>), SnapshotError> {
-        let path = directory.0.join("shards.backup");
+        let path = directory.path().join("shards.backup");
         std::fs::write(&path, bytes).expect("there is room");
         let file = File::open(&path).expect("it was written");
         let (mut reader, cluster, shards) = Reader::begin(file, &path)?;
@@ -212,13 +199,13 @@ mod tests {
         bytes.extend(writer.page(&page()));
         bytes.extend(writer.end());
         assert_eq!(bytes, VERSION_1);
-        let found = read(&TestDirectory::new("shards-1"), VERSION_1);
+        let found = read(&tempfile::tempdir().unwrap(), VERSION_1);
         assert_eq!(found, Ok((ClusterId(7), 3, vec![page()])));
     }
 
     #[test]
     fn any_byte_that_is_changed_missing_or_added_is_damage() {
-        let directory = TestDirectory::new("shards-damaged");
+        let directory = tempfile::tempdir().unwrap();
         let is_damaged =
             |bytes: &[u8]| matches!(read(&directory, bytes), Err(SnapshotError::Damaged { .. }));
         for at in 0..VERSION_1.len() {

@@ -6,10 +6,10 @@ mod restore;
 pub use restore::RestoreError;
 
 use super::{
-    ANSWERED_WITHIN, BackupError, BackupOptions, BackupProgress, LED_WITHIN, SnapshotError, Target,
-    log_failover, pace, progress::Observer,
+    ANSWERED_WITHIN, BackupError, BackupOptions, BackupProgress, LED_WITHIN, SnapshotError, failed,
+    log_failover, pace, progress::Observer, starts_with, target::AsyncTarget,
 };
-use crate::{Client, SessionError, SessionOptions, transport::snapshots::blocking};
+use crate::{Client, SessionError, SessionOptions};
 use bytes::Bytes;
 use consensus_core::{
     ClusterId, NodeId, Wire as _,
@@ -20,11 +20,10 @@ use consensus_core::{
         store::{Operation, Outcome, refusal},
     },
 };
-use format::{MAGIC, Page, Reader, Writer, failed};
+use format::{MAGIC, Page, Reader, Writer};
 use std::{
     collections::VecDeque,
     fs::File,
-    io::Read as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -60,9 +59,7 @@ impl ShardBackup {
     /// False if it cannot be read.
     #[must_use]
     pub fn is_in(file: &Path) -> bool {
-        let mut magic = [0; MAGIC.len()];
-        let read = File::open(file).and_then(|mut file| file.read_exact(&mut magic));
-        read.is_ok() && magic == MAGIC
+        starts_with(file, MAGIC)
     }
 
     /// Reads the whole file and verifies it against its checksums.
@@ -229,8 +226,12 @@ impl Client {
         self.require_shards().await?;
         let target = with_cuts(&progress, || self.copy_cut(file, options, &progress)).await?;
         progress(BackupProgress::Verifying);
-        let finished = blocking(move || target.finish_with(ShardBackup::verify_open)).await;
-        finished.map(|(backup, file)| ShardBackup { file, ..backup })
+        let finished = target.with(|target| {
+            let backup = target.read_back(ShardBackup::verify_open)?;
+            let file = target.publish()?;
+            Ok(ShardBackup { file, ..backup })
+        });
+        finished.await
     }
 
     async fn copy_cut(
@@ -238,23 +239,22 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
         observer: Observer<'_>,
-    ) -> Result<Target, BackupError> {
-        let target = Target::create(file)?;
+    ) -> Result<AsyncTarget, BackupError> {
+        let target = AsyncTarget::create(file)?;
         let mut scan = CutReader::begin(self, options.patience).await?;
         let (mut writer, header) = Writer::begin(self.cluster(), scan.shards);
-        let mut target = target.write_aside(header.into()).await?;
+        target.write(header.into()).await?;
         // Size the pages so that one round over all shards takes at most a second at any rate
         // limit.
         let share = options.bytes_per_second / u64::from(scan.shards.max(1));
         let (bytes, began) = (share.min(PAGE) as u32, Instant::now());
         while let Some(page) = scan.next(bytes, options.patience).await? {
-            target = target.write_aside(writer.page(&page).into()).await?;
-            observer(BackupProgress::CopyingShards {
-                bytes: target.written(),
-            });
-            pace(began, target.written(), options).await;
+            let bytes = target.write(writer.page(&page).into()).await?;
+            observer(BackupProgress::CopyingShards { bytes });
+            pace(began, bytes, options).await;
         }
-        target.write_aside(writer.end().into()).await
+        target.write(writer.end().into()).await?;
+        Ok(target)
     }
 
     /// Checks that the nodes run a sharded store. Another service would misinterpret shard

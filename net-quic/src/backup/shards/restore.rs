@@ -1,8 +1,8 @@
 //! Restores a shard backup into a new store, using transactions.
 
 use super::{
-    CutReader, ShardBackup,
-    format::{Page, Reader, failed},
+    CutReader, ShardBackup, failed,
+    format::{Page, Reader},
     with_cuts, with_value,
 };
 use crate::{

@@ -1,0 +1,140 @@
+//! Asks the nodes which groups they have. No single node knows all groups of a cluster.
+
+use super::super::{
+    ANSWERED_WITHIN, BackupError, BackupOptions, LED_WITHIN, PAUSE, shards::has_shards,
+    source::Unresponsive,
+};
+use crate::{CallError, Client, node::GROUP, transport::call::WHOLE_HOST};
+use consensus_core::{GroupId, NodeId};
+use futures_util::future::join_all;
+use serde_json::Value;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// What the status of a node says about its groups.
+#[derive(PartialEq, Eq, Debug)]
+enum Listing {
+    /// All groups that have a replica or data on the node, running or not.
+    Groups(BTreeSet<GroupId>),
+    /// A node before release 0.1.2 runs group 0, whose status hides any other groups.
+    GroupZeroOrMore,
+    Shards,
+}
+
+impl Listing {
+    /// `None` if the status is invalid, or the node is shutting down.
+    fn of(status: &str) -> Option<Self> {
+        let status: Value = serde_json::from_str(status).ok()?;
+        if let Some(groups) = status["groups"].as_array() {
+            let id = |hosted: &Value| hosted["group"].as_u64()?.try_into().ok().map(GroupId);
+            let groups: Option<_> = groups.iter().map(id).collect();
+            return groups.map(Self::Groups);
+        }
+        Some(match status.get("settings") {
+            _ if has_shards(&status) => Self::Shards,
+            // Since the release that added this field, a host would have listed its groups.
+            Some(_) => Self::Groups([GROUP].into()),
+            None => Self::GroupZeroOrMore,
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Groups(groups) if groups.is_empty())
+    }
+}
+
+type Listings = Vec<(NodeId, Result<Listing, CallError>)>;
+
+impl Client {
+    /// Whether any responding node has a group other than group 0, so that a complete backup needs
+    /// [`backup_groups`](Self::backup_groups). A node before release 0.1.2 that runs group 0 does
+    /// not reveal its other groups.
+    ///
+    /// # Errors
+    /// If no node that has a group responds within 30 s.
+    pub async fn has_several_groups(&self) -> Result<bool, BackupError> {
+        let listings = self.listings(LED_WITHIN).await?;
+        Ok(listings.iter().any(|(_, listing)| {
+            matches!(listing, Ok(Listing::Groups(groups)) if groups.last() > Some(&GROUP))
+        }))
+    }
+
+    /// The groups that a backup has to contain; at least one.
+    pub(super) async fn all_groups(
+        &self,
+        options: &BackupOptions,
+        unresponsive: &Unresponsive,
+    ) -> Result<BTreeSet<GroupId>, BackupError> {
+        let (mut groups, mut unlisted) = (options.required_groups.clone(), Vec::new());
+        for (node, listing) in self.listings(options.patience.min(LED_WITHIN)).await? {
+            unresponsive.note(node, &listing);
+            match listing {
+                Ok(Listing::Groups(listed)) => groups.extend(listed),
+                Ok(Listing::Shards) => return Err(BackupError::HasShards),
+                Ok(Listing::GroupZeroOrMore) => {
+                    groups.insert(GROUP);
+                    unlisted.push((node, "it needs release 0.1.2".to_owned()));
+                }
+                Err(error) => unlisted.push((node, error.to_string())),
+            }
+        }
+        match unlisted.into_iter().nth(options.nodes_down_max) {
+            Some((node, reason)) => Err(BackupError::Unlisted { node, reason }),
+            None => Ok(groups),
+        }
+    }
+
+    /// Asks all nodes concurrently, and again until one of them has a group.
+    async fn listings(&self, within: Duration) -> Result<Listings, BackupError> {
+        let until = Instant::now() + within;
+        let mut listings = Listings::new();
+        loop {
+            // A response may tell the client about further nodes.
+            let is_new = |node: &NodeId| listings.iter().all(|(asked, _)| asked != node);
+            let nodes: Vec<_> = self.nodes().filter(is_new).collect();
+            if !nodes.is_empty() {
+                let ask = async |node| (node, self.listing(node).await);
+                listings.extend(join_all(nodes.into_iter().map(ask)).await);
+                continue;
+            }
+            let mut results = listings.iter().map(|(_, listing)| listing);
+            if results.any(|listing| listing.as_ref().is_ok_and(|listing| !listing.is_empty())) {
+                return Ok(listings);
+            }
+            if Instant::now() >= until {
+                let error = listings.into_iter().find_map(|(_, listing)| listing.err());
+                return Err(error.map_or(BackupError::Empty, BackupError::Call));
+            }
+            listings.clear();
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn listing(&self, node: NodeId) -> Result<Listing, CallError> {
+        let status = match self.group(WHOLE_HOST).inspect(node, ANSWERED_WITHIN).await {
+            // A single-group node, or an earlier release.
+            Err(CallError::Denied(_)) => self.group(GROUP).inspect(node, ANSWERED_WITHIN).await,
+            status => status,
+        };
+        Listing::of(&status?).ok_or_else(|| CallError::Denied("its status is invalid".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_that_may_hide_groups_is_not_a_list() {
+        let groups =
+            |ids: &[u32]| Some(Listing::Groups(ids.iter().copied().map(GroupId).collect()));
+        let host = r#"{ "groups": [{ "group": 0 }, { "group": 9, "state": "stopped" }] }"#;
+        assert_eq!(Listing::of(host), groups(&[0, 9]));
+        assert_eq!(Listing::of(r#"{ "settings": {} }"#), groups(&[0]));
+        let released = Listing::of(r#"{ "version": "0.1.1" }"#);
+        assert_eq!(released, Some(Listing::GroupZeroOrMore));
+        for invalid in ["", r#"{ "groups": [{ "group": 1 }, {}] }"#] {
+            assert_eq!(Listing::of(invalid), None, "{invalid}");
+        }
+    }
+}

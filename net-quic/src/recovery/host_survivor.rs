@@ -1,0 +1,182 @@
+//! Reads a surviving node with many groups, and picks the best survivor of each group.
+
+use super::{
+    GROUPS, RecoveryError, Survivor, failed, group_dir,
+    stopped_node::{StoppedNode, read_founding},
+};
+use crate::{
+    backup::Backup,
+    node::{GROUP, SNAPSHOTS},
+};
+use consensus_core::{ClusterId, GroupId, Index, Lsn, NodeId, runtime::Runnable};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+/// The data directory of a stopped [host](crate::node::Host), read without modifying it: a
+/// [`Survivor`] for each of its groups. All groups must use the same protocol.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HostSurvivor {
+    dir: PathBuf,
+    cluster: ClusterId,
+    node: NodeId,
+    /// `None` if nothing of the replica is intact.
+    groups: BTreeMap<GroupId, Option<Survivor>>,
+    damage: Vec<String>,
+}
+
+impl HostSurvivor {
+    /// Reads and verifies a stopped host's data directory. Blocks while it reads the log and a
+    /// snapshot of each group.
+    ///
+    /// # Errors
+    /// If the host is still running, a group does not run `A`, or the log or a snapshot is corrupt.
+    pub fn read<A: Runnable>(dir: &Path) -> Result<Self, RecoveryError> {
+        Self::read_log::<A>(dir, false)
+    }
+
+    /// Like `read`, but tolerates corruption and lists it in [`damage`](Self::damage). Each
+    /// affected group falls back to its log before the corruption or to its newest intact snapshot,
+    /// whichever has more.
+    ///
+    /// # Errors
+    /// If the host is still running, or a group does not run `A`.
+    pub fn read_damaged<A: Runnable>(dir: &Path) -> Result<Self, RecoveryError> {
+        Self::read_log::<A>(dir, true)
+    }
+
+    fn read_log<A: Runnable>(dir: &Path, may_be_damaged: bool) -> Result<Self, RecoveryError> {
+        let mut stopped = StoppedNode::open(dir)?;
+        let mut damage = Vec::new();
+        if let Some(problem) = stopped.log.problem.take() {
+            if !may_be_damaged {
+                return Err(problem.into());
+            }
+            damage.push(problem.to_string());
+        }
+        let is_damaged = !damage.is_empty();
+        let candidates = candidates(&stopped)?;
+        let mut records = match stopped.records(candidates.clone(), is_damaged) {
+            // No prefix of the log is intact, so only snapshots are left.
+            Err(_) if is_damaged => BTreeMap::new(),
+            records => records?,
+        };
+        let mut groups = BTreeMap::new();
+        for group in candidates {
+            let directory = group_dir(dir, group);
+            let founding = read_founding(&directory)?;
+            let records = records.remove(&group).unwrap_or_default();
+            let newest_snapshot = || Backup::newest_in(&directory.join(SNAPSHOTS));
+            // A removed replica leaves a file without a protocol. If that file is unreadable too,
+            // only the group's data shows whether it exists.
+            let has_replica = founding.protocol.is_some()
+                || founding.removed == Lsn::ZERO
+                    && (!records.is_empty() || newest_snapshot().is_some());
+            if !has_replica {
+                continue;
+            }
+            let is_lost = founding.protocol.is_none() && records.is_empty();
+            let logged = Survivor::of_records::<A>(&stopped, group, founding, records, is_damaged);
+            let logged = match logged {
+                Ok(survivor) if !is_damaged && !is_lost => {
+                    groups.insert(group, Some(survivor));
+                    continue;
+                }
+                // An empty prefix says nothing about the group.
+                Ok(survivor) => Some(survivor).filter(|survivor| survivor.last() > Index::ZERO),
+                Err(RecoveryError::Snapshot(error)) if may_be_damaged => {
+                    damage.push(format!("group {group}: {}", error.problem()));
+                    None
+                }
+                Err(RecoveryError::Records { .. }) if is_damaged => None,
+                Err(error) => return Err(error),
+            };
+            let is_covered = |snapshot: &Backup| {
+                let logged = logged.as_ref();
+                logged.is_some_and(|logged| logged.covers(snapshot.manifest()))
+            };
+            let snapshot = newest_snapshot().filter(|snapshot| !is_covered(snapshot));
+            let snapshot = snapshot.map(|found| Survivor::of_snapshot(&stopped, group, found));
+            groups.insert(group, snapshot.or(logged));
+        }
+        Ok(Self {
+            dir: dir.to_owned(),
+            cluster: stopped.log.cluster,
+            node: stopped.log.node,
+            groups,
+            damage,
+        })
+    }
+
+    /// The [best](Survivor::best) survivor of every group that any of `hosts` has, in the order of
+    /// the groups. They may come from different hosts. A group that had replicas only on lost nodes
+    /// is unknown here, so compare the result with the groups that you expect.
+    ///
+    /// # Errors
+    /// If the hosts belong to different clusters or have no group, or if no replica of some group
+    /// is intact.
+    pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
+        if let Some(other) = hosts.iter().find(|host| host.cluster != hosts[0].cluster) {
+            let dirs = [hosts[0].dir.clone(), other.dir.clone()];
+            return Err(RecoveryError::DifferentClusters(dirs));
+        }
+        let mut replicas = BTreeMap::<_, Vec<_>>::new();
+        for (group, survivor) in hosts.iter().flat_map(|host| &host.groups) {
+            replicas.entry(*group).or_default().extend(survivor.clone());
+        }
+        if replicas.is_empty() {
+            return Err(RecoveryError::NoGroups);
+        }
+        let best = |(group, mut survivors): (_, Vec<_>)| {
+            Survivor::share_session_limit(&mut survivors);
+            let best = Survivor::best(&survivors).cloned();
+            best.ok_or(RecoveryError::GroupLost(group))
+        };
+        replicas.into_iter().map(best).collect()
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The node's ID.
+    #[must_use]
+    pub const fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// A description of each defect that [`read_damaged`](Self::read_damaged) has tolerated.
+    #[must_use]
+    pub fn damage(&self) -> &[String] {
+        &self.damage
+    }
+}
+
+/// Group 0, and the groups that have log records or a directory. A copy may lack the directories,
+/// and a damaged log the records.
+fn candidates(StoppedNode { log, .. }: &StoppedNode) -> Result<BTreeSet<GroupId>, RecoveryError> {
+    let logged = log
+        .segments
+        .iter()
+        .flat_map(|segment| segment.records.keys());
+    let mut groups: BTreeSet<_> = logged.copied().chain([GROUP]).collect();
+    let dir = log.dir.join(GROUPS);
+    let entries = match fs::read_dir(&dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(groups),
+        entries => entries.map_err(failed("listing", &dir))?,
+    };
+    for entry in entries {
+        let name = entry.map_err(failed("listing", &dir))?.file_name();
+        groups.extend(
+            name.to_str()
+                .and_then(|name| name.parse().ok())
+                .map(GroupId),
+        );
+    }
+    Ok(groups)
+}
