@@ -302,7 +302,7 @@ mod tests {
     use std::{sync::mpsc, time::Duration};
 
     #[test]
-    fn a_command_that_ends_does_not_wait_for_what_it_computes() {
+    fn a_command_that_ends_does_not_wait_for_its_computation() {
         let (_release, released) = mpsc::channel::<()>();
         let is_through = Arc::new(AtomicBool::new(false));
         let through = Arc::clone(&is_through);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nohup_starts_is_known_by_the_signals_that_it_ignores() {
+    fn a_process_under_nohup_is_recognized_by_its_ignored_signals() {
         for (mask, is_ignored) in [
             ("0000000000000001", true),
             ("0000000000001001", true),

@@ -4,7 +4,10 @@ use crate::terminal::Terminal;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::{
     fmt::Display,
-    sync::mpsc::{self, RecvTimeoutError},
+    sync::{
+        OnceLock,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -117,6 +120,18 @@ impl Activity {
     pub fn step(&self, step: impl Display) {
         if let Some(steps) = &self.steps {
             let _ = steps.send(step.to_string());
+        }
+    }
+}
+
+/// Returns a function that reports how many of `total` groups `command` has changed. The reports
+/// start with its first call and end when it is dropped. A single group needs none.
+pub(crate) fn count_groups(command: &'static str, total: usize) -> impl Fn(usize) + Sync {
+    let activity = OnceLock::new();
+    move |done| {
+        if total > 1 {
+            let activity = activity.get_or_init(|| Activity::begin(command, "starting"));
+            activity.step(format_args!("{done} of {total} groups changed"));
         }
     }
 }

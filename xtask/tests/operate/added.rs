@@ -46,7 +46,7 @@ fn a_second_operator_adds_another_node_and_removes_none() {
 }
 
 #[test]
-fn an_add_that_was_cut_off_goes_on_with_the_same_node() {
+fn an_interrupted_add_resumes_with_the_same_node() {
     let directory = TestDir::new("add-again");
     let cluster = Cluster::found_groups(&directory, 3);
     let members = |words: &[&str]| directory.ended(0, &[&["members"], words, &CONFIG].concat());
@@ -96,7 +96,7 @@ fn clients_find_an_added_node_at_its_new_address() {
 
 /// The entry of the removed one has to stay in every file.
 #[test]
-fn a_founder_moves_to_the_address_of_a_removed_one() {
+fn an_initial_member_moves_to_the_address_of_a_removed_one() {
     let directory = TestDir::new("moved-founder");
     let mut cluster = Cluster::found(&directory, "raft");
     let removed = ["members", "--remove", "3"];
@@ -148,7 +148,7 @@ fn a_node_that_its_groups_have_not_readmitted_is_no_healthy_voter() {
 
 /// The node's file lists only the initial members.
 #[test]
-fn a_node_rejoins_when_all_founders_have_been_replaced() {
+fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
     let directory = TestDir::new("rejoin-replaced");
     let mut cluster = Cluster::found(&directory, "raft");
     for node in 4..=6 {
@@ -167,7 +167,7 @@ fn a_node_rejoins_when_all_founders_have_been_replaced() {
 
 /// Its file lists no other node: all were added. An old copy of the file lacks those that `--rejoin` has written there.
 #[test]
-fn a_node_that_founded_its_cluster_alone_rejoins() {
+fn the_only_initial_member_rejoins() {
     for groups in [1, 2] {
         let directory = TestDir::new("rejoin-alone");
         let places = places(1);
@@ -226,7 +226,7 @@ fn added_nodes_are_shown_without_a_majority_too() {
 }
 
 #[test]
-fn an_add_that_is_refused_leaves_no_files() {
+fn a_rejected_add_leaves_no_files() {
     let directory = TestDir::new("add-refused");
     let cluster = Cluster::found(&directory, "raft");
     let add = |status, at: &str| {

@@ -92,7 +92,7 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
         directory.ended(0, &words);
         let new = Cluster::start(directory.0.join(&name), places);
         let client = new.client("client");
-        // The client sends the same call to the new cluster, as if it had not received the answer.
+        // The client sends the same call to the new cluster, as if it had not received the response.
         assert_eq!(call(&client, CUSTOMER, 1, once()).await, done, "{name}");
         counts.push(keys(&client, acknowledged).await);
         // The new cluster takes load like any other.

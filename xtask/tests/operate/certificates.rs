@@ -23,7 +23,7 @@ gmvFUiQd4CyB1PPESFq1qdbO0fMiBw==
 ";
 
 #[test]
-fn a_replaced_key_is_refused_and_the_new_one_taken() {
+fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
     let directory = TestDir::new("replaced");
     let places = places(1);
     directory.ended(0, &["found", "old", "--at", &listed(&places)]);
@@ -73,7 +73,7 @@ fn a_replaced_key_is_refused_and_the_new_one_taken() {
 
 /// Its file comes from the command that adds it.
 #[test]
-fn a_node_that_is_added_later_refuses_revoked_certificates_too() {
+fn a_node_that_is_added_later_rejects_revoked_certificates_too() {
     let directory = TestDir::new("revoked-added");
     let places = places(1);
     directory.ended(0, &["found", "old", "--at", &listed(&places)]);
@@ -245,7 +245,7 @@ fn commands_that_change_certificates_wait_for_each_other() {
     }
 }
 
-/// After the last step all others would refuse it.
+/// After the last step all others would reject it.
 #[test]
 fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     let directory = TestDir::new("certs-keyless");

@@ -15,9 +15,9 @@ fn change(dir: &Path, nodes: u16, from: &str, to: &str) {
     }
 }
 
-/// The keys would be looked for in groups that do not have them, and the old number would be refused.
+/// The keys would be looked for in groups that do not have them, and the old number would be rejected.
 #[test]
-fn a_raised_number_of_groups_is_refused_and_the_old_one_finds_the_keys() {
+fn a_raised_number_of_groups_is_rejected_and_the_old_one_finds_the_keys() {
     let directory = TestDir::new("raised");
     let mut cluster = Cluster::found_groups(&directory, 2);
     let config = ["--config", "old/node-1.toml"];
@@ -74,7 +74,7 @@ async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)
 }
 
 #[tokio::test]
-async fn a_check_and_a_start_refuse_the_same_changes_of_a_node_with_groups() {
+async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
     let algorithm = ("\"raft\"", "\"multipaxos\"", "belongs to a node of raft");
     let fewer = ("groups = 3", "groups = 2", "founded with groups = 3");
     let one = ("groups = 3", "groups = 1", "founded with groups = 3");
@@ -83,7 +83,7 @@ async fn a_check_and_a_start_refuse_the_same_changes_of_a_node_with_groups() {
 }
 
 #[tokio::test]
-async fn a_check_and_a_start_refuse_the_same_changes_of_a_node_with_shards() {
+async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_shards() {
     let other = ("shards = 4", "shards = 5", "shards = 5: ");
     let none = ("shards = 4\n", "workers = 0\n", "the line `shards`");
     check_agrees("twophase", "shards = 4", &[other, none]).await;

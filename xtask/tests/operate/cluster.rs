@@ -18,30 +18,31 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 /// Time limit after which a cluster counts as broken; a working one needs much less.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A temporary directory for one test. It is removed when the test ends.
-pub(crate) struct TestDir(pub(crate) PathBuf);
+pub(crate) struct TestDir(
+    pub(crate) PathBuf,
+    #[expect(dead_code, reason = "removes the directory on drop")] TempDir,
+);
 
 impl TestDir {
     pub(crate) fn new(name: &str) -> Self {
-        let name = format!("operate-{name}-{}", std::process::id());
-        let directory = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
-        let _ = fs::remove_dir_all(&directory.0);
-        fs::create_dir_all(&directory.0).unwrap();
-        directory
+        Self::within(Path::new(env!("CARGO_TARGET_TMPDIR")), name)
     }
 
-    /// The same under a path that a shell reads as one word, wherever the repository is.
+    /// Like `new`, under a path that a shell reads as one word, wherever the repository is.
     pub(crate) fn plain(name: &str) -> Self {
-        let name = format!("xtask-operate-{name}-{}", std::process::id());
-        let directory = Self(std::env::temp_dir().join(name));
-        let _ = fs::remove_dir_all(&directory.0);
-        fs::create_dir_all(&directory.0).unwrap();
-        directory
+        Self::within(&std::env::temp_dir(), name)
+    }
+
+    fn within(parent: &Path, name: &str) -> Self {
+        let directory = TempDir::with_prefix_in(format!("operate-{name}-"), parent).unwrap();
+        Self(directory.path().to_owned(), directory)
     }
 
     /// Runs a command in the directory.
@@ -51,7 +52,7 @@ impl TestDir {
         command.env_remove("RUST_LOG").output().unwrap()
     }
 
-    /// How many files and directories in it have names that begin so.
+    /// The number of its entries whose names start with `beginning`.
     pub(crate) fn named(&self, beginning: &str) -> usize {
         let entries = fs::read_dir(&self.0).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -85,12 +86,6 @@ impl TestDir {
             0 => String::from_utf8(output.stdout).unwrap(),
             _ => errors,
         }
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -132,7 +127,7 @@ impl Cluster {
         cluster
     }
 
-    /// Founds a cluster of three and starts it.
+    /// Bootstraps a cluster of three and starts it.
     pub(crate) fn found(directory: &TestDir, algorithm: &str) -> Self {
         let places = places(3);
         let at = listed(&places);
@@ -234,7 +229,7 @@ impl Cluster {
         self.start_with(node, Command::new(program));
     }
 
-    /// Has the group take in a node again whose disk is lost, and starts it.
+    /// Has the group readmit a node whose disk is lost, and starts it.
     pub(crate) fn rejoin_node(&mut self, node: u16) {
         self.rejoin_with(node, Path::new(crate::program()));
     }
@@ -330,7 +325,7 @@ pub(crate) async fn call(
     }
 }
 
-/// The status of a node, as `cargo xtask inspect --json` shows it; none while it does not answer.
+/// The status of a node, as `cargo xtask inspect --json` shows it; `None` while it does not respond.
 pub(crate) async fn inspect(operator: &Client, node: u16) -> Option<serde_json::Value> {
     let text = operator.inspect(NodeId(node), Duration::from_secs(2)).await;
     Some(serde_json::from_str(&text.ok()?).unwrap())

@@ -8,6 +8,7 @@ mod certificates;
 mod changed;
 mod checksum;
 mod cluster;
+mod groups;
 mod kubernetes;
 mod large;
 mod leaders;

@@ -8,7 +8,7 @@ const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
 
 /// The file lists only the three initial members, and an operator keeps using it for years.
 #[test]
-fn a_founders_file_shows_the_members_of_today() {
+fn the_file_of_an_initial_member_shows_the_current_members() {
     let directory = TestDir::new("members");
     let mut cluster = Cluster::found(&directory, "raft");
     let run = |words: &[&str]| directory.ended(0, &[words, &CONFIG].concat());
@@ -75,14 +75,14 @@ fn every_group_takes_in_a_node() {
     }
 
     let backup = ["backup", "one-group"];
-    let said = run(2, &[&backup[..], &CONFIG].concat());
-    assert!(said.contains("--group 1"), "{said}");
+    let said = run(0, &[&["backup", "all-groups"], &CONFIG[..]].concat());
+    assert!(said.contains("3 groups of cluster"), "{said}");
     run(0, &[&backup[..], &["--group", "2"], &CONFIG].concat());
     run(0, &["backup", "one-group", "--verify"]);
 
     cluster.kill_node(4);
-    let said = run(2, &["recover", "old/data-4"]);
-    assert!(said.contains("3 more groups"), "{said}");
+    let said = run(0, &["recover", "old/data-4"]);
+    assert!(said.contains("kept: 3 groups"), "{said}");
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);
     cluster.until_logged(4, "votes again");

@@ -24,7 +24,7 @@ fn ask(address: SocketAddr, request: &str) -> Option<(u16, String)> {
     Some((status, body.to_owned()))
 }
 
-/// Asks until the answer has this status.
+/// Retries until the response has this status.
 fn wait(address: SocketAddr, question: &str, status: u16) -> String {
     let until = Instant::now() + PATIENCE;
     loop {

@@ -12,7 +12,7 @@ use std::{
     time::Instant,
 };
 
-async fn goes_on_without_most(algorithm: &str) {
+async fn recovers_without_a_majority(algorithm: &str) {
     let directory = TestDir::new(&format!("recover-{algorithm}"));
     let mut old = Cluster::found(&directory, algorithm);
     let load = Load::start(old.client("client"));
@@ -58,13 +58,13 @@ async fn goes_on_without_most(algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raft_goes_on_from_the_best_survivor_once_the_loss_was_accepted() {
-    goes_on_without_most("raft").await;
+async fn raft_continues_from_the_best_survivor_once_the_loss_was_accepted() {
+    recovers_without_a_majority("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn multipaxos_goes_on_from_the_best_survivor_once_the_loss_was_accepted() {
-    goes_on_without_most("multipaxos").await;
+async fn multipaxos_continues_from_the_best_survivor_once_the_loss_was_accepted() {
+    recovers_without_a_majority("multipaxos").await;
 }
 
 /// Two of three disks are destroyed while clients write. The third belongs to a node that was behind, so that
@@ -162,7 +162,7 @@ async fn a_node_whose_snapshot_is_damaged_is_no_survivor() {
     let mut old = Cluster::found(&directory, "raft");
     let load = Load::start(old.client("client"));
     load.more(20).await;
-    // Has node 1 keep its state.
+    // Makes node 1 write a snapshot.
     let words = ["backup", "state.backup", "--config", "old/node-1.toml"];
     let backup = [&words[..], &["--node", "1"]].concat();
     tokio::task::block_in_place(|| directory.ended(0, &backup));
@@ -184,7 +184,7 @@ async fn a_node_whose_snapshot_is_damaged_is_no_survivor() {
     assert!(said.contains(&restore_command()), "{said}");
 }
 
-fn flip_bit(file: &Path, at: u64) {
+pub(crate) fn flip_bit(file: &Path, at: u64) {
     let file = File::options().read(true).write(true).open(file).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
@@ -192,7 +192,7 @@ fn flip_bit(file: &Path, at: u64) {
 }
 
 /// Corrupts one record of a node's log. `which` picks it, given the number of records.
-fn damage_log(data: &Path, which: impl FnOnce(usize) -> usize) {
+pub(crate) fn damage_log(data: &Path, which: impl FnOnce(usize) -> usize) {
     let records = wal::places(data).unwrap();
     let record = &records[which(records.len())];
     flip_bit(&record.file, record.offset);
@@ -200,12 +200,12 @@ fn damage_log(data: &Path, which: impl FnOnce(usize) -> usize) {
 
 /// Disks of one batch fail together: the last log is read for the first time in months when the others are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_node_whose_log_is_damaged_the_snapshot_is_left() {
+async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
     let directory = TestDir::new("recover-damaged-log");
     let mut old = Cluster::found(&directory, "raft");
     let load = Load::start(old.client("client"));
     load.more(20).await;
-    // Has node 1 keep its state.
+    // Makes node 1 write a snapshot.
     let words = ["backup", "state.backup", "--config", "old/node-1.toml"];
     let backup = [&words[..], &["--node", "1"]].concat();
     let written = load.written.load(SeqCst);
@@ -260,7 +260,7 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
 
 /// The log holds only the entries after the snapshot, so the node does not start.
 #[test]
-fn a_check_misses_the_snapshot_on_which_the_log_rests() {
+fn a_check_reports_the_missing_snapshot_that_the_log_starts_from() {
     let directory = TestDir::new("check-snapshot");
     let places = places(1);
     directory.ended(0, &["found", "old", "--at", &listed(&places)]);
@@ -298,4 +298,22 @@ fn restore_command() -> String {
         true => "consensus-node restore".to_owned(),
         false => "cargo xtask restore".to_owned(),
     }
+}
+
+/// A survivor may hold half a transaction: see `RecoveryError::Shards`.
+#[test]
+fn a_node_with_shards_is_rejected_with_the_remedy() {
+    let directory = TestDir::new("recover-shards");
+    let mut old = Cluster::found_with(&directory, "twophase", "shards = 2");
+    directory.ended(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
+    old.kill();
+    let at = listed(&places(1));
+    let survivors = ["recover", "old/data-1", "old/data-2"];
+    let into = ["--into", "new", "--at", &at, "--accept-loss"];
+    let error = directory.ended(2, &[&survivors[..], &into].concat());
+    assert!(
+        error.contains("with shards") && error.contains("restore a backup"),
+        "{error}"
+    );
+    assert_eq!(directory.named("new"), 0);
 }

@@ -38,7 +38,7 @@ async fn changed_under_load(algorithm: &str, option: &str, share: u64) {
         assert!(refused[0].contains("`workers`"), "{log}");
     }
 
-    // It is in force: a dead leader is missed for that long.
+    // It has taken effect: a dead leader goes unnoticed for that long.
     let operator = cluster.client("operator");
     let seen = super::cluster::inspect(&operator, 1).await.unwrap();
     let leader = seen["leader"].as_u64().unwrap();
@@ -86,7 +86,7 @@ async fn a_node_whose_log_is_not_read_follows_sighup() {
 
 /// Otherwise every initial member would refuse to start at the next reboot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_never_changes_is_named_at_sighup() {
+async fn immutable_settings_are_named_at_sighup() {
     let directory = TestDir::new("for-ever");
     let mut places = places(2);
     let added = places.pop().unwrap();

@@ -129,7 +129,7 @@ async fn start(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_sees_what_is_in_doubt_and_settles_it() {
+async fn an_operator_lists_and_settles_transactions_in_doubt() {
     let directory = TestDir::new("transactions");
     let at = places(3);
     let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &at).unwrap();

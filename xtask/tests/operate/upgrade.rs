@@ -383,7 +383,7 @@ impl Completion for Unheard {
 
 /// It would report transactions as committed that it does not find in the database.
 #[test]
-fn the_first_release_refuses_the_upgraded_directory_of_a_participant_with_a_database() {
+fn the_first_release_rejects_the_upgraded_directory_of_a_participant_with_a_database() {
     let Some(old) = released() else { return };
     if !is_first_release(old) {
         return println!("skipped: only release 0.1.0 misreads such a directory");

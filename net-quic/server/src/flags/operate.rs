@@ -235,7 +235,8 @@ pub struct ChecksumFlags {
 ///
 /// A backup is one checksummed file with the full state and, for a replicated log, the client
 /// sessions. It contains everything that was acknowledged before the command began. The cluster
-/// keeps serving during the backup.
+/// keeps serving during the backup. Several groups are copied one after another, so the backup is
+/// not a consistent cut across them.
 ///
 /// Exit status: 0 on success; 1 if the backup is damaged; 2 if no backup could be taken or read.
 #[derive(Args, Clone, Debug)]
@@ -260,9 +261,15 @@ pub struct BackupFlags {
     #[command(flatten)]
     pub service: ServiceNodes,
 
-    /// The group to back up, if the nodes have several; a backup covers one group
+    /// Back up only this group, which is then restored as a cluster of its own. By default all
+    /// groups are backed up
     #[arg(long, value_name = "N", conflicts_with = "verify")]
     pub group: Option<u32>,
+
+    /// With --cluster and several groups: how many nodes may fail to list their groups. Keep it
+    /// below the number of replicas of the smallest group, plus any removed nodes in --at
+    #[arg(long, value_name = "N", default_value = "0", conflicts_with_all = ["verify", "config", "group"])]
+    pub nodes_down: usize,
 
     /// Read only from this node. By default the most up-to-date follower is used, or another node
     /// if that fails. Not for shards
@@ -277,7 +284,7 @@ pub struct BackupFlags {
 /// Creates a new cluster from a backup.
 ///
 /// It has an identity of its own: nodes and certificates of the old cluster cannot connect to it. The number
-/// of nodes is free. DIR gets the same files as from `init`.
+/// of nodes is free. DIR gets the same files as from `init`. Every node gets every group of the backup.
 ///
 /// A backup of shards is written into a new cluster that runs: make that with `init --shards`, start it, and name it with
 /// --config.
@@ -339,7 +346,8 @@ impl RestoreFlags {
 /// Creates a new cluster from the surviving nodes after a majority is permanently lost.
 ///
 /// First shows what each survivor holds, which is the most up to date, and what may be lost. The
-/// survivors' directories are not modified.
+/// survivors' directories are not modified. Each of several groups continues from its own best
+/// survivor. Shards cannot be recovered: restore a backup.
 ///
 /// Exit status: 0 on success; 2 if a survivor cannot be read, or the data loss was not accepted.
 #[derive(Args, Clone, Debug)]

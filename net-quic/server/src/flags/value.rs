@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_outside_their_range_are_refused() {
+    fn numbers_outside_their_range_are_rejected() {
         for (parse, bad) in [
             (
                 seconds_or_none as fn(&str) -> Result<f64, String>,

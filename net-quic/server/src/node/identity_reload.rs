@@ -5,14 +5,10 @@
 //! files atomically. Files that are overwritten wait for the signal, because only their writer
 //! knows when the set is complete.
 
-use super::config::IdentityFiles;
-use consensus_core::runtime::Runnable;
+use super::{blocking, config::IdentityFiles};
+use consensus_core::{platform, runtime::Runnable};
 use net_quic::{Identity, NetError, node::RunningNode};
-use std::{
-    fs,
-    path::PathBuf,
-    time::{Duration, SystemTime},
-};
+use std::{fs, path::PathBuf, time::Duration};
 use tokio::time::Instant;
 
 /// How often the paths are resolved.
@@ -23,11 +19,14 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// valid.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
+/// The file that each path resolves to, if any.
+type Targets = Vec<Option<PathBuf>>;
+
 /// Tracks the identity files of a node.
 pub(super) struct IdentityReloader {
     files: IdentityFiles,
     /// The resolved paths at the last attempt to load the files.
-    targets: Vec<Option<PathBuf>>,
+    targets: Targets,
     /// `None` if the last reload succeeded.
     failure: Option<Failure>,
 }
@@ -51,7 +50,8 @@ impl IdentityReloader {
     /// Reloads if a link has been swapped or a retry is due.
     pub(super) async fn poll<A: Runnable>(&mut self, node: &RunningNode<A>) {
         let retry_at = self.failure.as_ref().map(|failure| failure.retry_at);
-        if targets(&self.files) != self.targets {
+        let files = self.files.clone();
+        if blocking(move || targets(&files)).await != self.targets {
             self.reload(node, None).await;
         } else if retry_at.is_some_and(|at| at <= Instant::now()) {
             self.attempt(node).await;
@@ -72,7 +72,10 @@ impl IdentityReloader {
     }
 
     async fn attempt<A: Runnable>(&mut self, node: &RunningNode<A>) {
-        let result = match self.load() {
+        let files = self.files.clone();
+        let loaded;
+        (self.targets, loaded) = blocking(move || load(&files)).await;
+        let result = match loaded {
             Ok(identity) => {
                 let reloaded = node.reload_if_accepted(&identity).await;
                 reloaded.map(|()| log_success(&identity))
@@ -83,20 +86,20 @@ impl IdentityReloader {
         let previous = self.failure.take();
         self.failure = result.err().map(|error| failed(&error, previous));
     }
+}
 
-    /// Reads one version of the files, even if a link is swapped meanwhile.
-    fn load(&mut self) -> Result<Identity, NetError> {
-        loop {
-            self.targets = targets(&self.files);
-            let loaded = self.files.load();
-            if targets(&self.files) == self.targets {
-                return loaded;
-            }
+/// Reads one version of the files, even if a link is swapped meanwhile.
+fn load(files: &IdentityFiles) -> (Targets, Result<Identity, NetError>) {
+    loop {
+        let before = targets(files);
+        let loaded = files.load();
+        if targets(files) == before {
+            return (before, loaded);
         }
     }
 }
 
-fn targets(files: &IdentityFiles) -> Vec<Option<PathBuf>> {
+fn targets(files: &IdentityFiles) -> Targets {
     let paths = [&files.certificate, &files.key, &files.authority];
     let paths = paths.into_iter().chain(&files.revoked);
     paths.map(|path| fs::canonicalize(path).ok()).collect()
@@ -117,7 +120,10 @@ fn failed(error: &NetError, previous: Option<Failure>) -> Failure {
 }
 
 fn log_success(identity: &Identity) {
-    let left = identity.name().not_after.duration_since(SystemTime::now());
+    let left = identity
+        .name()
+        .not_after
+        .duration_since(platform::wall_clock());
     let days = left.unwrap_or_default().as_secs() / (24 * 3600);
     let revoked = match identity.revoked().is_empty() {
         true => "",

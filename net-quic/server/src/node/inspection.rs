@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_count_what_was_sent_in_every_class() {
+    fn costs_count_the_messages_of_every_class() {
         let mut inspection = Inspection::default();
         for (name, count) in [
             ("sent_log", 5),

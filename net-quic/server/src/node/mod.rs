@@ -20,22 +20,26 @@ pub(crate) use cluster_settings::check_routing;
 pub(crate) use data_directory::advice;
 pub use format::format;
 pub use inspection::{GroupInspection, Inspection};
+pub use rejoin::Rejoin;
+pub use reload::Reloader;
 pub use renewal::renew;
 pub use serve::meet;
+pub(crate) use stored::{read_number, write_number};
 
 use crate::{
     exit_status::{DONE, refusal, refused},
     flags::NodeFlags,
     interrupt::ReloadRequests,
     names, program,
+    progress::count_groups,
 };
 use config::Config;
-use consensus_core::{Contract, runtime::Runnable};
+use consensus_core::{Contract, platform, runtime::Runnable};
 use consensus_node_core::{
     placement::{Coordinator, LogChoices, PlacedVisitor, placed_with},
     registry::{Registry, Visitor},
 };
-use identity_reload::IdentityReloader;
+
 use net_quic::Identity;
 use serve::Reloads;
 use std::{any::Any, marker::PhantomData, path::Path, time::Duration};
@@ -70,9 +74,9 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     }
     log::start();
     accept_addresses::<R>(&flags.config, &config)?;
-    let reloads = Reloads {
+    let mut reloads = Reloads {
         requests,
-        identity: IdentityReloader::new(config.identity.clone()),
+        reloader: Reloader::new(&flags.config, config.clone()),
     };
     let identity = config.identity.load().map_err(refused)?;
     if flags.format {
@@ -101,8 +105,8 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     check::before_start(&config, &identity).map_err(wrong)?;
     // Rejoining renames the data directory, so it comes after all checks of the configuration.
     if let Some(operator) = &flags.rejoin {
-        check_cluster_settings::<R>(&flags.config, &config, operator)?;
-        rejoin::readmit(&flags.config, &mut config, operator)?;
+        config = crate::operate::run(readmit::<R>(Rejoin::new(&flags.config, config, operator)))?;
+        reloads.reloader.config = config.clone();
     }
     if let Some(problem) = config.cannot_join() {
         return Err(wrong(problem));
@@ -116,19 +120,24 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     run.result
 }
 
-/// Rejects a file whose settings differ from those of the cluster that the node wants to rejoin.
-fn check_cluster_settings<R: Registry>(
-    file: &Path,
-    config: &Config,
-    operator: &Path,
-) -> anyhow::Result<()> {
-    crate::operate::run(async {
-        // Readmission reports why there is no client.
-        let Ok(client) = rejoin::client(config, operator) else {
-            return Ok(());
-        };
-        cluster_settings::check_all::<R>(file, config, &client).await
-    })
+/// Has the cluster readmit the node, unless the settings in its file differ from the cluster's.
+async fn readmit<R: Registry>(rejoin: Rejoin) -> anyhow::Result<Config> {
+    // Readmission reports why there is no client.
+    if let Ok(client) = rejoin.client().await {
+        cluster_settings::check_all::<R>(&rejoin.file, &rejoin.config, &client).await?;
+    }
+    let progress = count_groups("members", rejoin.groups.len());
+    rejoin.readmit(&progress).await
+}
+
+/// Runs `work` on a blocking thread, which the whole-node simulator can replace.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match platform::spawn_blocking(work).await {
+        Ok(value) => value,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and will drop this future.
+        Err(_) => std::future::pending().await,
+    }
 }
 
 /// Whether a node can have several groups of this algorithm.

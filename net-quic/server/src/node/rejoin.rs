@@ -8,16 +8,20 @@
 //! needs one.
 
 use super::{
+    blocking,
     config::{self, Config, Disk, Joins, Peer},
     data_directory::moved_aside,
     renewal::{lock, move_aside, renew_at, resolve_symlinks},
 };
 use crate::{
     exit_status::{one_line, refusal, refused},
-    operate::every_group::{Change, ensure_in_each, in_each, known_address, other_voters},
+    operate::every_group::{
+        Change, Progress, ensure_in_each, ensure_with_progress, in_each, known_address,
+        other_voters,
+    },
 };
 use anyhow::Context as _;
-use consensus_core::{DiskId, GroupId, Index, NodeId};
+use consensus_core::{DiskId, GroupId, NodeId};
 use net_quic::{Client, HostAddress, Limits};
 use std::{
     collections::BTreeSet,
@@ -26,7 +30,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    runtime::Runtime,
     task::JoinSet,
     time::{Instant, sleep},
 };
@@ -42,78 +45,180 @@ const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts, some of which fail immediately.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Has the groups readmit this node with a new disk, and writes the disk ID to its configuration.
+/// The rejoin of one node: [`readmit`](Self::readmit), start the node, [`promote`](Self::promote).
 ///
-/// # Errors
-/// A refusal if readmission fails. If the old directory has been renamed by then, the message gives
-/// its new name.
-pub(crate) fn readmit(file: &Path, config: &mut Config, operator: &Path) -> anyhow::Result<()> {
-    let wrong = |why: String| refusal(format!("{}: {why}", file.display()));
-    // Check the address before changing anything: without one, the group would remove the node and
-    // be unable to add it back.
-    let listed = config.is_listed().then(|| config.announced());
-    let listed = listed.transpose().map_err(wrong)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting the runtime")?;
-    let client = runtime.block_on(async { client(config, operator) });
-    let client = client.map_err(refused)?;
-    // Check now that the file can be edited. Later the old directory is gone, and the group expects
-    // the new disk.
-    let other = Peer {
-        node: 0,
-        address: String::new(),
-        disk: None,
-    };
-    let others = match config.lists_others() {
-        true => &[][..],
-        false => &[other],
-    };
-    config::rewrite(file, &["joins", "disk"], others)
-        .with_context(|| format!("cannot write {}", file.display()))
-        .map_err(refused)?;
-    let data = resolve_symlinks(&config.data).map_err(refused)?;
-    if data.exists() {
-        // Fail early if the node is still running.
-        drop(lock(&data).map_err(refused)?);
+/// After an error or an interruption, begin again with the file's current contents.
+#[derive(Clone, Debug)]
+pub struct Rejoin {
+    /// The node's configuration file.
+    pub file: PathBuf,
+    /// The contents of `file`.
+    pub config: Config,
+    /// The directory with the operator's certificate.
+    pub operator: PathBuf,
+    /// The groups of which the node is a member.
+    pub groups: Vec<GroupId>,
+}
+
+impl Rejoin {
+    /// The rejoin of all groups that `config` names.
+    #[must_use]
+    pub fn new(file: &Path, config: Config, operator: &Path) -> Self {
+        Self {
+            file: file.to_owned(),
+            groups: config.group_ids().collect(),
+            config,
+            operator: operator.to_owned(),
+        }
     }
-    let groups: Vec<_> = config.group_ids().collect();
-    let led = find_leaders(&client, NodeId(config.node), &groups, LEADER_TIMEOUT);
-    runtime.block_on(led).map_err(refused)?;
-    let address = match listed {
-        Some(address) => address,
-        None => {
-            let known = runtime.block_on(known_address(&client, &groups, NodeId(config.node)));
-            address_of_added(config, remembered(file, known)).map_err(wrong)?
+
+    /// Has the groups readmit the node with a new disk. Writes the disk ID to the file, and returns
+    /// the configuration with which the node must start.
+    ///
+    /// # Errors
+    /// A refusal if readmission fails. If the old directory has been renamed by then, the message
+    /// gives its new name.
+    pub async fn readmit(&self, progress: Progress<'_>) -> anyhow::Result<Config> {
+        let (node, groups) = (NodeId(self.config.node), &self.groups);
+        let wrong = |why: String| refusal(format!("{}: {why}", self.file.display()));
+        // Check the address before changing anything: without one, the group would remove the node
+        // and be unable to add it back.
+        let listed = self.config.is_listed().then(|| self.config.announced());
+        let listed = listed.transpose().map_err(wrong)?;
+        let client = self.client().await.map_err(refused)?;
+        let data = self.on_disk(Self::check_files).await.map_err(refused)?;
+        let led = find_leaders(&client, node, groups, LEADER_TIMEOUT);
+        led.await.map_err(refused)?;
+        let address = match listed {
+            Some(address) => address,
+            None => {
+                let known = known_address(&client, groups, node).await;
+                let known = self.on_disk(|this| remembered(&this.file, known)).await;
+                address_of_added(&self.config, known).map_err(wrong)?
+            }
+        };
+        // The only initial member of a group lists no peers, and needs some to join.
+        let mut unlisted = match self.config.lists_others() {
+            true => Vec::new(),
+            false => peers(other_voters(&client, groups, node).await).map_err(wrong)?,
+        };
+        let readmitted = async {
+            let data = data.clone();
+            let replaced = self.on_disk(move |this| {
+                let mut config = this.config.clone();
+                config.peers.extend_from_slice(&unlisted);
+                let disk = replace(&this.file, &mut config, &data, &mut unlisted)?;
+                anyhow::Ok((config, disk, unlisted))
+            });
+            let (mut config, disk, unlisted) = replaced.await?;
+            let change = Change::Readmit(net_quic::member_at(node, disk, &address));
+            let index = match &groups[..] {
+                [_] => in_each(&client, groups, &change, READMIT_TIMEOUT).await,
+                _ => {
+                    ensure_with_progress(&client, groups, &change, READMIT_TIMEOUT, progress).await
+                }
+            };
+            let index = index.context("the group did not readmit this node")?;
+            (config.disk, config.joins) = (Some(Disk(disk)), config.readmitted(index));
+            anyhow::Ok((config, disk, unlisted))
+        };
+        let (config, disk, mut unlisted) = match readmitted.await {
+            Ok(readmitted) => readmitted,
+            Err(error) => {
+                let message = self.on_disk(move |_| unfinished(&error, &data));
+                return Err(refusal(message.await));
+            }
+        };
+        // Warn only now: readmission has set this address, overriding any concurrent move.
+        warn_of_move(&config, &address);
+        let values = [
+            ("joins", joins(config.joins)),
+            ("disk", format!("\"{disk}\"")),
+        ];
+        let written = self.on_disk(move |this| {
+            let _ = fs::remove_file(address_file(&this.file));
+            let written = write(&this.file, &values, &mut unlisted);
+            written.map_err(|error| refusal(unwritten(node.0, &error, &values, &unlisted)))
+        });
+        written.await.map(|()| config)
+    }
+
+    /// Promotes the running node as soon as it has caught up. Returns once it is a voter, even if
+    /// an operator promoted it.
+    ///
+    /// # Errors
+    /// If the operator's certificate cannot be read, or no other node is known.
+    pub async fn promote(&self) -> anyhow::Result<()> {
+        let client = self.client().await?;
+        let change = Change::Promote(NodeId(self.config.node));
+        loop {
+            match ensure_in_each(&client, &self.groups, &change, PROMOTE_TIMEOUT).await {
+                Ok(index) => {
+                    let unneeded = self.on_disk(|this| unneeded(&this.config.data)).await;
+                    tracing::warn!(%index, "this node votes again{unneeded}");
+                    return Ok(());
+                }
+                Err(error) => tracing::warn!("this node does not vote yet: {error:#}"),
+            }
+            sleep(PAUSE).await;
         }
-    };
-    // The only initial member of a group lists no peers, and needs some to join.
-    let mut unlisted = match config.lists_others() {
-        true => Vec::new(),
-        false => {
-            let others = runtime.block_on(other_voters(&client, &groups, NodeId(config.node)));
-            peers(others).map_err(wrong)?
+    }
+
+    /// An operator's client for the other nodes.
+    pub(super) async fn client(&self) -> anyhow::Result<Client> {
+        let read = self.on_disk(|this| {
+            let identity = this.config.identity.operator(&this.operator)?;
+            anyhow::Ok((identity, listed_in(&this.operator)))
+        });
+        let ((identity, listed), config) = (read.await?, &self.config);
+        // Either source may be stale, so try the addresses from both.
+        let hosts = listed.into_iter().chain(config.others());
+        let hosts: BTreeSet<_> = hosts
+            .filter(|(node, _)| *node != NodeId(config.node))
+            .collect();
+        anyhow::ensure!(
+            !hosts.is_empty(),
+            "only other nodes can readmit node {}, and neither its file nor those in {} list any: \
+             put its data directory back, or create a new cluster from a backup with `restore`",
+            config.node,
+            self.operator.display()
+        );
+        let first = hosts.iter().cloned().collect();
+        let client = Client::connect_to(first, &identity, Limits::default(), None)?;
+        for (node, host) in hosts {
+            client.add_host(node, host);
         }
-    };
-    config.peers.extend_from_slice(&unlisted);
-    let replaced = replace(file, config, &data, &mut unlisted).and_then(|disk| {
-        let member = net_quic::member_at(NodeId(config.node), disk, &address);
-        let index = readmit_in_groups(&runtime, &client, &groups, Change::Readmit(member))?;
-        Ok((disk, index))
-    });
-    let (disk, index) = replaced.map_err(|error| refusal(unfinished(&error, &data)))?;
-    // Warn only now: readmission has set this address, overriding any concurrent move.
-    warn_of_move(config, &address);
-    let _ = fs::remove_file(address_file(file));
-    config.disk = Some(Disk(disk));
-    config.joins = config.readmitted(index);
-    let values = [
-        ("joins", joins(config.joins)),
-        ("disk", format!("\"{disk}\"")),
-    ];
-    let written = write(file, &values, &mut unlisted);
-    written.map_err(|error| refusal(unwritten(config.node, &error, &values, &unlisted)))
+        Ok(client)
+    }
+
+    /// Checks that the file can be edited and that the node is stopped. Later the old directory is
+    /// gone, and the group expects the new disk. Returns the data directory without symlinks.
+    fn check_files(&self) -> anyhow::Result<PathBuf> {
+        let other = Peer {
+            node: 0,
+            address: String::new(),
+            disk: None,
+        };
+        let others = match self.config.lists_others() {
+            true => &[][..],
+            false => &[other],
+        };
+        config::rewrite(&self.file, &["joins", "disk"], others)
+            .with_context(|| format!("cannot write {}", self.file.display()))?;
+        let data = resolve_symlinks(&self.config.data)?;
+        if data.exists() {
+            drop(lock(&data)?);
+        }
+        Ok(data)
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let this = self.clone();
+        blocking(move || work(&this)).await
+    }
 }
 
 /// `[[peer]]` entries for members that the file does not list.
@@ -198,17 +303,6 @@ fn replace(
         write(file, &[("disk", format!("\"{disk}\""))], unlisted)?;
     }
     Ok(disk)
-}
-
-fn readmit_in_groups(
-    runtime: &Runtime,
-    client: &Client,
-    groups: &[GroupId],
-    change: Change,
-) -> anyhow::Result<Index> {
-    runtime
-        .block_on(in_each(client, groups, &change, READMIT_TIMEOUT))
-        .context("the group did not readmit this node")
 }
 
 /// Waits until, for every group, another node reports a leader and the membership.
@@ -311,28 +405,6 @@ pub(super) fn joins(joins: Joins) -> String {
     }
 }
 
-/// Promotes the node as soon as it has caught up. Returns once it is a voter, even if an operator
-/// promoted it.
-pub(crate) async fn promote(config: Config, operator: PathBuf) {
-    let client = match client(&config, &operator) {
-        Ok(client) => client,
-        Err(error) => return tracing::error!("cannot promote this node: {error:#}"),
-    };
-    let node = NodeId(config.node);
-    let groups: Vec<_> = config.group_ids().collect();
-    loop {
-        let change = Change::Promote(node);
-        match ensure_in_each(&client, &groups, &change, PROMOTE_TIMEOUT).await {
-            Ok(index) => {
-                let unneeded = unneeded(&config.data);
-                return tracing::warn!(%index, "this node votes again{unneeded}");
-            }
-            Err(error) => tracing::warn!("this node does not vote yet: {error:#}"),
-        }
-        sleep(PAUSE).await;
-    }
-}
-
 /// Lists the old data directories, which the operator can delete once the node votes again.
 fn unneeded(data: &Path) -> String {
     let data = resolve_symlinks(data).unwrap_or_else(|_| data.to_owned());
@@ -345,28 +417,6 @@ fn unneeded(data: &Path) -> String {
             directories.join(" and ")
         ),
     }
-}
-
-pub(super) fn client(config: &Config, operator: &Path) -> anyhow::Result<Client> {
-    let identity = config.identity.operator(operator)?;
-    // Either source may be stale, so try the addresses from both.
-    let hosts = listed_in(operator).into_iter().chain(config.others());
-    let hosts: BTreeSet<_> = hosts
-        .filter(|(node, _)| *node != NodeId(config.node))
-        .collect();
-    anyhow::ensure!(
-        !hosts.is_empty(),
-        "only other nodes can readmit node {}, and neither its file nor those in {} list any: put \
-         its data directory back, or create a new cluster from a backup with `restore`",
-        config.node,
-        operator.display()
-    );
-    let first = hosts.iter().cloned().collect();
-    let client = Client::connect_to(first, &identity, Limits::default(), None)?;
-    for (node, host) in hosts {
-        client.add_host(node, host);
-    }
-    Ok(client)
 }
 
 /// The nodes listed in all configuration files in a directory. The node's own file lists only the
@@ -390,20 +440,20 @@ mod tests {
     use raft::Raft;
 
     #[test]
-    fn what_could_not_be_written_is_named_for_the_operator() {
+    fn the_error_lists_the_values_that_could_not_be_written() {
         let error = anyhow::anyhow!("cannot write 1.toml");
         let values = [("joins", joins(Joins::Again(7)))];
         let two = (NodeId(2), "db2:4700".parse().expect("it is a name"));
         let unlisted = peers(vec![two]).expect("there is one");
-        let said = unwritten(1, &error, &values, &unlisted);
-        assert!(said.contains("`joins = { again = 7 }`"), "{said}");
-        assert!(said.contains("for node 2 at db2:4700"), "{said}");
-        assert!(said.contains("--promote 1"), "{said}");
+        let message = unwritten(1, &error, &values, &unlisted);
+        assert!(message.contains("`joins = { again = 7 }`"), "{message}");
+        assert!(message.contains("for node 2 at db2:4700"), "{message}");
+        assert!(message.contains("--promote 1"), "{message}");
     }
 
     /// Between its removal and its addition, no member knows the node's address.
     #[test]
-    fn a_rejoin_that_was_cut_off_goes_on_with_the_address_that_the_group_knew() {
+    fn an_interrupted_rejoin_resumes_with_the_address_that_the_group_knew() {
         let (directory, _, mut config) = TestDir::new("address", &free_addresses(1));
         let file = directory.0.join("node-1.toml");
         // As `members --add` writes the file of a node with a host name.
@@ -419,8 +469,8 @@ mod tests {
     }
 
     /// With several groups, the first write would already stop the node from voting.
-    #[test]
-    fn a_wrong_directory_for_the_operator_changes_nothing() {
+    #[tokio::test]
+    async fn a_wrong_directory_for_the_operator_changes_nothing() {
         let (directory, _, mut config) = TestDir::new("nobody", &free_addresses(1));
         config.groups = 2;
         let (file, disk) = (
@@ -430,7 +480,10 @@ mod tests {
         let read = |file| fs::read(file).expect("it was not moved");
         let before = (read(&file), read(&disk));
         let wrong = directory.0.join("typo");
-        let error = readmit(&file, &mut config, &wrong).expect_err("there is no certificate");
+        let error = Rejoin::new(&file, config, &wrong)
+            .readmit(&|_| {})
+            .await
+            .expect_err("there is no certificate");
         assert!(format!("{error:#}").contains("typo/operator"), "{error:#}");
         assert_eq!((read(&file), read(&disk)), before);
     }
@@ -438,7 +491,7 @@ mod tests {
     /// Otherwise a normal start would let the empty disk vote in the groups that have not
     /// readmitted the node.
     #[test]
-    fn a_rejoin_of_several_groups_that_is_cut_off_leaves_no_founder() {
+    fn an_interrupted_rejoin_of_several_groups_leaves_no_initial_member() {
         let (directory, _, _) = TestDir::new("cut-off", &free_addresses(3));
         let file = directory.0.join("node-1.toml");
         let text = fs::read_to_string(&file).expect("it is there");
@@ -455,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_does_not_answer_leaves_the_name_of_the_moved_directory() {
+    fn a_failed_readmission_names_the_renamed_directory() {
         let (directory, _, config) = TestDir::new("unfinished", &free_addresses(1));
         let error = anyhow::anyhow!("no answer");
         assert_eq!(unfinished(&error, &config.data), "no answer");
@@ -463,9 +516,9 @@ mod tests {
         // The second attempt moves nothing.
         for _ in 0..2 {
             renew(&config).expect("nothing is in its way");
-            let said = unfinished(&error, &data);
+            let message = unfinished(&error, &data);
             let aside = directory.0.join("data-1.damaged-1");
-            assert!(said.ends_with(&aside.display().to_string()), "{said}");
+            assert!(message.ends_with(&aside.display().to_string()), "{message}");
         }
     }
 
@@ -474,9 +527,9 @@ mod tests {
         let (directory, _, config) = TestDir::new("unneeded", &free_addresses(1));
         assert_eq!(unneeded(&config.data), "");
         renew(&config).expect("nothing is in its way");
-        let said = unneeded(&config.data);
+        let message = unneeded(&config.data);
         let aside = directory.0.join("data-1.damaged-1");
-        assert!(said.ends_with(&aside.display().to_string()), "{said}");
+        assert!(message.ends_with(&aside.display().to_string()), "{message}");
     }
 
     /// Either the node's file or the operator's directory may be a stale copy.
@@ -496,7 +549,8 @@ mod tests {
         for (own, other) in [(&old, &new), (&new, &old)] {
             let text = toml::to_string(other).expect("it can be written");
             fs::write(operator.join("node-1.toml"), text).expect("the test directory is writable");
-            let client = client(own, &operator).expect("its certificate is there");
+            let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), own.clone(), &operator);
+            let client = rejoin.client().await.expect("its certificate is there");
             let seen = client.inspect(NodeId(2), Duration::from_secs(20)).await;
             assert!(seen.is_ok(), "{seen:?}");
         }
@@ -504,12 +558,13 @@ mod tests {
 
     /// Without this check the data directory would be renamed in vain.
     #[tokio::test]
-    async fn without_a_leader_there_is_nobody_to_ask() {
+    async fn a_rejoin_needs_a_leader() {
         let (directory, cluster, config) = TestDir::new("no-leader", &free_addresses(3));
         // One node of three cannot elect a leader.
         let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
         let _two = start.await.expect("it starts");
-        let client = client(&config, &directory.0).expect("its certificate is there");
+        let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
+        let client = rejoin.client().await.expect("its certificate is there");
         let groups = [GroupId::default()];
         let found = find_leaders(&client, NodeId(1), &groups, Duration::ZERO).await;
         let error = found.expect_err("node 3 does not run").to_string();
@@ -518,17 +573,15 @@ mod tests {
 
     /// An operator may have promoted the node first, or the response to the last attempt was lost.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_node_that_votes_already_is_asked_for_no_more() {
+    async fn promoting_a_voter_succeeds() {
         let (directory, cluster, config) = TestDir::new("votes", &free_addresses(2));
         let start = |node| cluster.start::<Raft, _>(NodeId(node), KeyValue::default());
         let (one, two) = tokio::join!(start(1), start(2));
         let (one, two) = (one.expect("it starts"), two.expect("it starts"));
         let ready = (one.wait_until_ready().await, two.wait_until_ready().await);
         assert!(ready.0.is_some() && ready.1.is_some());
-        let promoted = tokio::time::timeout(
-            Duration::from_secs(60),
-            promote(config, directory.0.clone()),
-        );
-        assert!(promoted.await.is_ok(), "it asks for ever");
+        let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
+        let promoted = tokio::time::timeout(Duration::from_secs(60), rejoin.promote()).await;
+        assert!(matches!(promoted, Ok(Ok(()))), "{promoted:?}");
     }
 }

@@ -1,73 +1,115 @@
 //! Reloads a running node's configuration on SIGHUP.
 //!
-//! | what | when it is in force |
+//! | setting | takes effect |
 //! |---|---|
 //! | certificate, key, authority, revoked certificates | for new connections; see [`identity_reload`](super::identity_reload) |
-//! | addresses of `[[peer]]`, `preferred_leaders`, `snapshot_bytes`, `log_memory`, `calls_open`, `commit_delay`, `checksum_interval` | at once |
-//! | `election_timeout` | a longer one at once, a shorter one after ten seconds |
+//! | addresses of `[[peer]]`, `preferred_leaders`, `snapshot_bytes`, `log_memory`, `calls_open`, `commit_delay`, `checksum_interval` | immediately |
+//! | `election_timeout` | a longer one immediately, a shorter one after ten seconds |
 //! | `algorithm`, `node`, `disk`, `joins`, `groups`, `shards`, the nodes of `[[peer]]` | never: the node's log says so |
-//! | everything else | at the next start; the node's log names what has changed |
+//! | everything else | at the next start; the node's log names the changed settings |
 
 use super::{
-    Config,
+    Config, blocking,
     config::{Joins, Peer},
     identity_reload::IdentityReloader,
     options,
     references::{not_a_member, unlisted_leaders},
-    replicas::Replicas,
 };
 use consensus_core::{
-    NodeId,
+    GroupId, NodeId,
     log::Eviction,
     runtime::{self, Leases, Runnable},
 };
 use consensus_node_core::registry::Registry;
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use net_quic::node::RunningNode;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-/// Applies the changes in `file`, and updates `config`, which holds the settings in effect.
-pub(super) async fn reload<R: Registry, A: Runnable>(
-    node: &Replicas<A>,
+/// The replicas of a running node; at least one. Node-wide state, such as connections, is changed
+/// through the first.
+type Replicas<'a, A> = [(GroupId, &'a RunningNode<A>)];
+
+/// Applies changes of a node's configuration file and identity files to the running node. Failures
+/// are logged, because a wrong file must not stop a node.
+pub struct Reloader {
+    file: PathBuf,
+    /// The settings in effect.
+    pub(super) config: Config,
+    pub(super) identity: IdentityReloader,
+}
+
+impl Reloader {
+    /// `config` holds the contents of `file`. Call this before the identity files are first read,
+    /// so that a change during the start is noticed.
+    #[must_use]
+    pub fn new(file: &Path, config: Config) -> Self {
+        Self {
+            file: file.to_owned(),
+            identity: IdentityReloader::new(config.identity.clone()),
+            config,
+        }
+    }
+
+    /// Rereads the files, and applies the changes to `replicas`.
+    ///
+    /// # Panics
+    /// If there is no replica.
+    pub async fn reload<R: Registry, A: Runnable>(&mut self, replicas: &Replicas<'_, A>) {
+        let new = match self.config.supervisor {
+            // Its settings come from the process that started it.
+            Some(_) => None,
+            None => {
+                let file = self.file.clone();
+                let read = blocking(move || Config::read(&file)).await;
+                let read = read.and_then(|mut new| {
+                    super::name_algorithm::<R>(&mut new);
+                    super::accept_addresses::<R>(&self.file, &new)?;
+                    Ok(new)
+                });
+                let read = read.inspect_err(|error| {
+                    tracing::error!("the old configuration stays in use: {error}");
+                });
+                read.ok()
+            }
+        };
+        let files = new.as_ref().map(|new| &new.identity);
+        self.identity.reload(replicas[0].1, files).await;
+        if let Some(new) = new {
+            apply::<R, A>(replicas, &self.file, &mut self.config, &new);
+        }
+    }
+}
+
+/// Applies the settings in `new`, and updates `config`, which holds the settings in effect.
+fn apply<R: Registry, A: Runnable>(
+    replicas: &Replicas<'_, A>,
     file: &Path,
     config: &mut Config,
-    identity: &mut IdentityReloader,
+    new: &Config,
 ) {
-    let new = match config.supervisor {
-        // Its settings come from the process that started it.
-        Some(_) => None,
-        None => {
-            let read = Config::read(file).and_then(|mut new| {
-                super::name_algorithm::<R>(&mut new);
-                super::accept_addresses::<R>(file, &new)?;
-                Ok(new)
-            });
-            let read = read.inspect_err(|error| {
-                tracing::error!("the old configuration stays in use: {error}");
-            });
-            read.ok()
-        }
-    };
-    let files = new.as_ref().map(|new| &new.identity);
-    identity.reload(node.first(), files).await;
-    let Some(new) = new else { return };
+    let first = replicas[0].1;
     config.identity.clone_from(&new.identity);
-    log_unknown_leaders(node, file, &new);
-    log_unapplied(file, config, &new);
-    node.first().set_hosts(new.hosts());
+    log_unknown_leaders(first, file, new);
+    log_unapplied(file, config, new);
+    first.set_hosts(new.hosts());
     // Track the current addresses, for the error if a later file omits a peer.
     for peer in &mut config.peers {
         if let Some(moved) = new.peers.iter().find(|other| other.node == peer.node) {
             peer.address.clone_from(&moved.address);
         }
     }
-    node.prefer_leaders(&new);
+    prefer_leaders(replicas, new);
     config.preferred_leaders.clone_from(&new.preferred_leaders);
     if new.election_timeout != config.election_timeout {
-        set_election_timeout::<R, A>(node, config, &new);
+        set_election_timeout::<R, A>(replicas, config, new);
     }
     if new.snapshot_bytes != config.snapshot_bytes {
         let bytes = usize::try_from(new.snapshot_bytes).unwrap_or(usize::MAX);
         let durability = config.durability();
-        for replica in node.all() {
+        for (_, replica) in replicas {
             replica.set_snapshot_bytes(durability.snapshot_bytes(bytes));
         }
         config.snapshot_bytes = new.snapshot_bytes;
@@ -75,13 +117,13 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
     }
     if new.log_memory != config.log_memory {
         config.log_memory = new.log_memory;
-        limit_log_memory(node, config);
+        limit_log_memory(replicas, config);
         tracing::warn!("the new log_memory is in force");
     }
     if new.calls_open != config.calls_open {
         let calls = new.calls_open;
         let calls = calls.unwrap_or_else(|| runtime::Options::default().calls_open);
-        for replica in node.all() {
+        for (_, replica) in replicas {
             replica.set_calls_open(calls);
         }
         config.calls_open = new.calls_open;
@@ -89,44 +131,57 @@ pub(super) async fn reload<R: Registry, A: Runnable>(
     }
     if new.commit_delay != config.commit_delay {
         config.commit_delay = new.commit_delay;
-        delay_commits(node, config);
+        delay_commits(replicas, config);
         tracing::warn!("the new commit_delay is in force");
     }
     if new.checksum_interval != config.checksum_interval {
         config.checksum_interval = new.checksum_interval;
-        schedule_checksums(node, config);
+        schedule_checksums(replicas, config);
         tracing::warn!("the new checksum_interval is in force");
     }
 }
 
+/// Sets each replica's preferred leaders, based on its group's current voters.
+pub(super) fn prefer_leaders<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
+    for (group, replica) in replicas {
+        let members = replica.group();
+        let voters = members.iter().flat_map(|group| &group.members.voters);
+        let mut voters: Vec<_> = voters.map(|member| member.node).collect();
+        if voters.is_empty() {
+            voters = config.founders();
+        }
+        replica.prefer_leaders(config.leader_weights(*group, &voters));
+    }
+}
+
 /// Makes every group compare its checksums at the configured interval.
-pub(super) fn schedule_checksums<A: Runnable>(node: &Replicas<A>, config: &Config) {
+pub(super) fn schedule_checksums<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     let interval = config.checksum_interval.map_or(Duration::ZERO, Into::into);
-    for replica in node.all() {
+    for (_, replica) in replicas {
         replica.compare_checksums_every(interval);
     }
 }
 
 /// Applies the configured memory limit to every replicated log.
-pub(super) fn limit_log_memory<A: Runnable>(node: &Replicas<A>, config: &Config) {
+pub(super) fn limit_log_memory<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     let bytes = config.log_memory.map_or(Eviction::BYTES_DEFAULT, |bytes| {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     });
-    for replica in node.all() {
+    for (_, replica) in replicas {
         replica.set_log_memory(bytes);
     }
 }
 
 /// Applies `commit_delay` to every replica.
-pub(super) fn delay_commits<A: Runnable>(node: &Replicas<A>, config: &Config) {
+pub(super) fn delay_commits<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     let delay = config.commit_delay.map_or(Duration::ZERO, Into::into);
-    for replica in node.all() {
+    for (_, replica) in replicas {
         replica.set_commit_delay(delay);
     }
 }
 
 fn set_election_timeout<R: Registry, A: Runnable>(
-    node: &Replicas<A>,
+    replicas: &Replicas<'_, A>,
     config: &mut Config,
     new: &Config,
 ) {
@@ -141,9 +196,9 @@ fn set_election_timeout<R: Registry, A: Runnable>(
         return;
     };
     // The configuration file cannot enable leases.
-    match node
-        .all()
-        .try_for_each(|replica| replica.set_timeouts(&options, Leases::Off))
+    match replicas
+        .iter()
+        .try_for_each(|(_, replica)| replica.set_timeouts(&options, Leases::Off))
     {
         Ok(()) => {
             config.election_timeout = new.election_timeout;
@@ -158,8 +213,8 @@ fn set_election_timeout<R: Registry, A: Runnable>(
 }
 
 /// Logs the entries of `preferred_leaders` that have no effect.
-fn log_unknown_leaders<A: Runnable>(node: &Replicas<A>, file: &Path, config: &Config) {
-    let group = node.first().group();
+fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, file: &Path, config: &Config) {
+    let group = replica.group();
     for leader in unlisted_leaders(config) {
         let mut members = group.iter().flat_map(|group| {
             let members = &group.members;
@@ -188,7 +243,7 @@ fn log_unapplied(file: &Path, now: &Config, new: &Config) {
             undo_advice(now, key)
         );
     }
-    let others = other_founders(now, new);
+    let others = changed_initial_members(now, new);
     if !others.is_empty() {
         tracing::error!(
             "{file}: [[peer]] must always list the initial members of the cluster, or the next start may fail: undo the \
@@ -233,7 +288,7 @@ fn keeps_disk(now: &Config, new: &Config) -> bool {
 
 /// The initial members that only one of the two files lists, with their current addresses. A node
 /// that joined later does not count, although its own file may list it.
-fn other_founders(now: &Config, new: &Config) -> Vec<String> {
+fn changed_initial_members(now: &Config, new: &Config) -> Vec<String> {
     let founders = |config: &Config| -> BTreeSet<_> {
         let is_founder = |peer: &&Peer| now.joins == Joins::Founds || peer.node != now.node;
         let founders = config.peers.iter().filter(is_founder);

@@ -87,8 +87,11 @@ impl<A: Runnable> Replicas<A> {
     }
 
     /// All replicas.
-    pub(super) fn all(&self) -> impl Iterator<Item = &RunningNode<A>> {
-        self.all.iter().map(|(_, replica)| replica)
+    pub(super) fn all(&self) -> Vec<(GroupId, &RunningNode<A>)> {
+        self.all
+            .iter()
+            .map(|(group, replica)| (*group, replica))
+            .collect()
     }
 
     /// Serves metrics and probes for all replicas.
@@ -99,19 +102,6 @@ impl<A: Runnable> Replicas<A> {
         match &self.host {
             Some(host) => host.monitor(address).await,
             None => self.first().monitor(address).await,
-        }
-    }
-
-    /// Sets each replica's preferred leaders, based on its group's current voters.
-    pub(super) fn prefer_leaders(&self, config: &Config) {
-        for (group, replica) in &self.all {
-            let members = replica.group();
-            let voters = members.iter().flat_map(|group| &group.members.voters);
-            let mut voters: Vec<_> = voters.map(|member| member.node).collect();
-            if voters.is_empty() {
-                voters = config.founders();
-            }
-            replica.prefer_leaders(config.leader_weights(*group, &voters));
         }
     }
 

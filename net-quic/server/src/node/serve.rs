@@ -3,9 +3,9 @@
 use super::{
     config::Config,
     data_directory::{advice, name_disks},
-    identity_reload::{IdentityReloader, POLL_INTERVAL},
-    rejoin,
-    reload::{delay_commits, limit_log_memory, reload, schedule_checksums},
+    identity_reload::POLL_INTERVAL,
+    rejoin::Rejoin,
+    reload::{Reloader, delay_commits, limit_log_memory, prefer_leaders, schedule_checksums},
     replicas::Replicas,
 };
 use crate::{
@@ -44,7 +44,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The triggers of a reload, which have been recording since the command began.
 pub(super) struct Reloads {
     pub(super) requests: ReloadRequests,
-    pub(super) identity: IdentityReloader,
+    pub(super) reloader: Reloader,
 }
 
 /// Runs the node until SIGTERM, or until it fails.
@@ -66,11 +66,11 @@ pub(super) fn run<R: Registry, A: Runnable>(
 }
 
 async fn serve<R: Registry, A: Runnable>(
-    mut config: Config,
+    config: Config,
     identity: Identity,
     options: A::Options,
     flags: &NodeFlags,
-    reloads: &mut Reloads,
+    Reloads { requests, reloader }: &mut Reloads,
 ) -> anyhow::Result<u8> {
     let terminated = terminated()?;
     let mut settings = settings::<A>(&config, identity)?;
@@ -104,15 +104,20 @@ async fn serve<R: Registry, A: Runnable>(
         node.first().set_hosts(config.hosts());
     }
     if let Some(operator) = &flags.rejoin {
-        tokio::spawn(rejoin::promote(config.clone(), operator.clone()));
+        let rejoin = Rejoin::new(&flags.config, config.clone(), operator);
+        tokio::spawn(async move {
+            if let Err(error) = rejoin.promote().await {
+                tracing::error!("cannot promote this node: {error:#}");
+            }
+        });
     }
-    limit_log_memory(&node, &config);
-    schedule_checksums(&node, &config);
+    limit_log_memory(&node.all(), &config);
+    schedule_checksums(&node.all(), &config);
     if config.commit_delay.is_some() {
-        delay_commits(&node, &config);
+        delay_commits(&node.all(), &config);
     }
     if !config.preferred_leaders.is_empty() {
-        node.prefer_leaders(&config);
+        prefer_leaders(&node.all(), &config);
     }
     if let Some(address) = config.monitor {
         node.monitor(address).await.map_err(refused)?;
@@ -132,14 +137,14 @@ async fn serve<R: Registry, A: Runnable>(
     loop {
         tokio::select! {
             () = &mut terminated => break,
-            _ = looks.tick(), if config.spreads_leaders() => node.prefer_leaders(&config),
+            _ = looks.tick(), if reloader.config.spreads_leaders() => {
+                prefer_leaders(&node.all(), &reloader.config);
+            }
             // A supervisor never changes the files, and may be measuring an idle node.
             _ = polls.tick(), if config.supervisor.is_none() => {
-                reloads.identity.poll(node.first()).await;
+                reloader.identity.poll(node.first()).await;
             }
-            () = reloads.requests.next() => {
-                reload::<R, A>(&node, &flags.config, &mut config, &mut reloads.identity).await;
-            }
+            () = requests.next() => reloader.reload::<R, A>(&node.all()).await,
             stopped = node.wait() => {
                 stopped.context("the node has stopped")?;
                 return Ok(DONE);

@@ -29,7 +29,7 @@ fn file(data: &Path) -> PathBuf {
 
 /// Reads the number of groups; `None` if it was never written. The file holds it twice, so that
 /// corruption is detected.
-fn read(data: &Path) -> anyhow::Result<Option<u32>> {
+pub(crate) fn read_number(data: &Path) -> anyhow::Result<Option<u32>> {
     let file = file(data);
     let bytes = match RealFileSystem.read(&file, FILE_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -50,7 +50,8 @@ fn read(data: &Path) -> anyhow::Result<Option<u32>> {
     Ok(Some(number))
 }
 
-fn write(data: &Path, groups: u32) -> io::Result<()> {
+/// Durably stores the number of groups.
+pub(crate) fn write_number(data: &Path, groups: u32) -> io::Result<()> {
     let (files, file) = (RealFileSystem, file(data));
     let new = file.with_extension("new");
     let text = format!("{groups} {groups}\n");
@@ -76,7 +77,7 @@ pub(super) fn check_number(
         return Ok(());
     }
     let (groups, data) = (config.groups, config.data.display());
-    if let Some(first) = read(&config.data)?.filter(|first| *first != groups) {
+    if let Some(first) = read_number(&config.data)?.filter(|first| *first != groups) {
         anyhow::bail!("groups = {groups}: {data} was founded with groups = {first}; {FIXED}");
     }
     // A directory from an earlier release has no `groups/number`.
@@ -96,10 +97,10 @@ fn unexpected(config: &Config, GroupId(unexpected): GroupId) -> String {
 /// disk must not prevent a start.
 pub(super) fn store_number(config: &Config) {
     let data = &config.data;
-    if !keeps_data(config) || !matches!(read(data), Ok(None)) {
+    if !keeps_data(config) || !matches!(read_number(data), Ok(None)) {
         return;
     }
-    if let Err(error) = write(data, config.groups) {
+    if let Err(error) = write_number(data, config.groups) {
         let file = file(data);
         tracing::warn!(
             "{} cannot be written, so a change of `groups` would not be detected: {error}",
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_is_told_what_a_command_can_do() {
+    fn a_missing_group_file_is_reported_with_the_flag_that_fixes_it() {
         let (_directory, _, config) = TestDir::new("missing", &free_addresses(1));
         let (group, file) = (GroupId(7), "data-1/groups/7/founding".into());
         let said = explain(&config, StartError::NoFounding { group, file });

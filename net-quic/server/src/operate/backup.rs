@@ -5,17 +5,25 @@ use crate::{
     exit_status::{DONE, FAILED, INTERRUPTED, refusal, refused},
     flags::{BackupFlags, Nodes, RestoreFlags},
     interrupt, names,
-    node::config::Config,
+    node::{check_routing, config::Config},
     progress::Activity,
 };
-use consensus_core::{Contract, NodeId, runtime::Runnable};
+use consensus_core::{Contract, GroupId, NodeId, runtime::Runnable};
 use consensus_node_core::registry::{Registry, Visitor};
 use net_quic::{
     ClusterDir,
-    backup::{Backup, BackupError, BackupOptions, BackupProgress, ShardBackup, SnapshotError},
+    backup::{
+        Backup, BackupError, BackupOptions, BackupProgress, GroupsBackup, ShardBackup,
+        SnapshotError,
+    },
     recovery::{self, RecoveryError},
 };
-use std::{net::SocketAddr, path::Path, sync::atomic::AtomicBool};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::Path,
+    sync::{Mutex, PoisonError, atomic::AtomicBool},
+};
 
 /// Runs `backup`.
 ///
@@ -33,19 +41,47 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
     let mut options = BackupOptions::default();
     options.node = flags.node.map(NodeId);
     options.bytes_per_second = flags.per_second;
+    options.nodes_down_max = flags.nodes_down;
     // On a signal, delete the partial file, which contains user data.
     reach::run_stoppable(async {
         let client = reach::client_to(&nodes)?;
         let config = nodes.config.as_deref().map(Config::read).transpose()?;
-        let client = client.group(match &config {
-            Some(config) => reach::group(config, flags.group)?,
-            None => reach::service_group(&client, flags.group).await?,
-        });
         let activity = Activity::begin("backup", BackupProgress::AwaitingLeader);
-        let report = |progress: BackupProgress<'_>| match progress {
-            BackupProgress::SourceFailed(..) => crate::output::eshowln!("warning: {progress}"),
-            _ => activity.step(progress),
+        let group_prefix = Mutex::new(String::new());
+        let report = |progress: BackupProgress<'_>| {
+            let mut prefix = group_prefix.lock().unwrap_or_else(PoisonError::into_inner);
+            match progress {
+                BackupProgress::Group { .. } => *prefix = format!("{progress}: "),
+                BackupProgress::SourceFailed(..) => {
+                    crate::output::eshowln!("warning: {prefix}{progress}");
+                }
+                _ => activity.step(format_args!("{prefix}{progress}")),
+            }
         };
+        let group = match (nodes.config.as_deref().zip(config.as_ref()), flags.group) {
+            (Some((file, config)), None) if config.groups > 1 => {
+                check_routing(file, config, &client).await?;
+                // The file names all groups, so it does not matter which nodes list them.
+                options.required_groups = config.group_ids().collect();
+                options.nodes_down_max = usize::MAX;
+                None
+            }
+            (Some((_, config)), named) => Some(reach::group(config, named)?),
+            (None, Some(named)) => Some(GroupId(named)),
+            (None, None) => {
+                let has_several = client.has_several_groups().await.map_err(refused)?;
+                (!has_several).then(GroupId::default)
+            }
+        };
+        let Some(group) = group else {
+            let taken = client.backup_groups_with_progress(&flags.file, &options, report);
+            show_groups(&taken.await.map_err(|error| match error {
+                BackupError::Unlisted { .. } => refusal(format!("{error} with --nodes-down")),
+                _ => refused(error),
+            })?);
+            return Ok(DONE);
+        };
+        let client = client.group(group);
         // Without a configuration file, the nodes report whether they have shards.
         let of_log = match config.and_then(|config| config.shards) {
             Some(_) => Err(BackupError::HasShards),
@@ -75,9 +111,12 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
 
 fn verify(file: &Path) -> anyhow::Result<u8> {
     let _activity = Activity::begin("backup", BackupProgress::Verifying);
-    let verified = match ShardBackup::is_in(file) {
-        true => ShardBackup::verify(file).map(|whole| show_shards(&whole)),
-        false => Backup::verify(file).map(|whole| show(&whole)),
+    let verified = if ShardBackup::is_in(file) {
+        ShardBackup::verify(file).map(|whole| show_shards(&whole))
+    } else if GroupsBackup::is_in(file) {
+        GroupsBackup::verify(file).map(|whole| show_groups(&whole))
+    } else {
+        Backup::verify(file).map(|whole| show(&whole))
     };
     match verified {
         Ok(()) => Ok(DONE),
@@ -114,6 +153,26 @@ fn show(backup: &Backup) {
     );
 }
 
+fn show_groups(backup: &GroupsBackup) {
+    let manifests = || {
+        backup
+            .groups()
+            .iter()
+            .map(|(id, group)| (id, group.manifest()))
+    };
+    crate::output::showln!(
+        "{} is whole: {} bytes, {} groups of cluster {}",
+        backup.file().display(),
+        manifests().map(|(_, manifest)| manifest.size).sum::<u64>(),
+        backup.groups().len(),
+        backup.cluster()
+    );
+    for (group, manifest) in manifests() {
+        let (size, index) = (manifest.size, manifest.index);
+        crate::output::showln!("  group {group}: {size} bytes, everything up to entry {index}");
+    }
+}
+
 fn show_shards(backup: &ShardBackup) {
     crate::output::showln!(
         "{} is whole: {} bytes, {} keys of the {} shards of cluster {}",
@@ -146,7 +205,12 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         drop(activity);
         return restore_shards::restore(&backup, &flags.nodes());
     }
-    let backup = Backup::verify(&flags.file).map_err(unusable)?;
+    let backup = match GroupsBackup::is_in(&flags.file) {
+        true => GroupsBackup::verify(&flags.file).map(LogBackup::Groups),
+        false => Backup::verify(&flags.file).map(LogBackup::Single),
+    };
+    let backup = backup.map_err(unusable)?;
+    let groups = backup.groups();
     let Some(dir) = &flags.directory else {
         return Err(refusal(format!(
             "{file} is a backup of a replicated log, which is restored into a new cluster: give \
@@ -155,7 +219,9 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
     };
     let places = layout::places(&flags.at)?;
     // Only Multi-Paxos epochs, which are ballots, contain a node ID.
-    let has_owner = backup.manifest().epoch.to_words()[1] > 0;
+    let has_owner = groups
+        .values()
+        .all(|group| group.manifest().epoch.to_words()[1] > 0);
     let usual = if has_owner { "multipaxos" } else { "raft" };
     let name = flags.algorithm.as_deref().unwrap_or(usual);
     let name = names::known(name, &R::names()).unwrap_or(name);
@@ -184,13 +250,29 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         Err(RecoveryError::Stopped) => return Ok(INTERRUPTED),
         founded => founded.map_err(refused)?,
     };
-    layout::finish(&cluster, dir, (name, None), &flags.at)?;
+    let groups: Vec<_> = groups.into_keys().collect();
+    layout::finish_with_groups(&cluster, dir, (name, &groups), &flags.at)?;
     Ok(DONE)
+}
+
+enum LogBackup {
+    Single(Backup),
+    Groups(GroupsBackup),
+}
+
+impl LogBackup {
+    /// The groups of the restored cluster.
+    fn groups(&self) -> BTreeMap<GroupId, Backup> {
+        match self {
+            Self::Single(backup) => [(GroupId::default(), backup.clone())].into(),
+            Self::Groups(backup) => backup.groups().clone(),
+        }
+    }
 }
 
 struct Restore<'a> {
     stopped: &'a AtomicBool,
-    backup: &'a Backup,
+    backup: &'a LogBackup,
     dir: &'a Path,
     places: &'a [SocketAddr],
     result: Option<Result<ClusterDir, RecoveryError>>,
@@ -199,12 +281,15 @@ struct Restore<'a> {
 impl Visitor for Restore<'_> {
     fn visit<A: Runnable>(&mut self) {
         if A::CONTRACT == Contract::ReplicatedLog {
-            self.result = Some(recovery::restore_unless::<A>(
-                self.stopped,
-                self.backup,
-                self.dir,
-                self.places,
-            ));
+            let (stopped, dir, places) = (self.stopped, self.dir, self.places);
+            self.result = Some(match self.backup {
+                LogBackup::Single(backup) => {
+                    recovery::restore_unless::<A>(stopped, backup, dir, places)
+                }
+                LogBackup::Groups(backup) => {
+                    recovery::restore_groups_unless::<A>(stopped, backup, dir, places)
+                }
+            });
         }
     }
 }
@@ -216,13 +301,13 @@ mod tests {
     /// Rejoining a node cannot repair a backup.
     #[test]
     fn a_damaged_backup_comes_with_no_advice_for_nodes() {
-        let said = describe_damage(&SnapshotError::Damaged {
+        let message = describe_damage(&SnapshotError::Damaged {
             file: "cut.backup".into(),
             offset: 7,
             what: "it ends early",
         });
         assert_eq!(
-            said,
+            message,
             "cut.backup is damaged at byte 7: it ends early: take an older backup"
         );
     }

@@ -1,7 +1,7 @@
 //! Applies a membership change to every group on a cluster's nodes.
 
 use super::membership::{Membership, Survey, why_leaderless};
-use crate::progress::Activity;
+
 use anyhow::Context as _;
 use consensus_core::{
     GroupId, Index, NodeId,
@@ -221,13 +221,27 @@ pub async fn ensure_in_each(
     change: &Change,
     within: Duration,
 ) -> anyhow::Result<Index> {
+    ensure_with_progress(client, groups, change, within, &|_| {}).await
+}
+
+/// Receives the number of groups that have been changed.
+pub type Progress<'a> = &'a (dyn Fn(usize) + Sync);
+
+/// Like [`ensure_in_each`], and reports to `progress` before each group.
+///
+/// # Errors
+/// As [`ensure_in_each`].
+pub async fn ensure_with_progress(
+    client: &Client,
+    groups: &[GroupId],
+    change: &Change,
+    within: Duration,
+    progress: Progress<'_>,
+) -> anyhow::Result<Index> {
     let (mut last, mut survey) = (Index::ZERO, Survey::default());
     let mut is_changed = false;
-    let activity = (groups.len() > 1).then(|| Activity::begin("members", "starting"));
     for (done, id) in groups.iter().enumerate() {
-        if let Some(activity) = &activity {
-            activity.step(format_args!("{done} of {} groups changed", groups.len()));
-        }
+        progress(done);
         let group = client.group(*id);
         let answer = match change.make_with_retries(client, *id, within).await {
             Ok(index) => {
@@ -365,7 +379,7 @@ mod tests {
     use std::net::SocketAddr;
 
     #[test]
-    fn what_is_impossible_counts_as_made_only_where_the_members_say_so() {
+    fn an_impossible_change_counts_as_made_only_if_the_membership_shows_it() {
         let member = |node, disk| Member {
             node: NodeId(node),
             disk: DiskId(disk),
@@ -400,7 +414,7 @@ mod tests {
 
     /// All of these fail as `Impossible`.
     #[test]
-    fn a_slip_is_named() {
+    fn the_reason_for_an_impossible_change_is_named() {
         let status = json!({ "members": {
             "index": 9, "voters": [{ "node": 1 }], "outgoing": [], "learners": [{ "node": 2 }],
         } });

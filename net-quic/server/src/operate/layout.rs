@@ -4,11 +4,12 @@ use crate::{
     exit_status::{DONE, refusal, refused},
     flags::FoundFlags,
     names,
-    node::{SHARDED, config},
+    node::{SHARDED, config, write_number},
     program,
     quoted::quoted,
 };
-use consensus_core::{NodeId, storage::wal};
+use anyhow::Context as _;
+use consensus_core::{GroupId, NodeId, storage::wal};
 use consensus_node_core::registry::Registry;
 use net_quic::{ClusterDir, HostAddress};
 use std::{
@@ -44,7 +45,8 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     // Finish despite a signal: a directory without node files would make a second attempt fail.
     let _signals = crate::interrupt::Handler::install()?;
     let cluster = ClusterDir::open_or_create(dir, &places).map_err(refused)?;
-    finish(&cluster, dir, (name, flags.shards), hosts)?;
+    let shards = flags.shards.map(|shards| format!("shards = {shards}\n"));
+    finish(&cluster, dir, (name, &shards.unwrap_or_default()), hosts)?;
     if flags.disks_later {
         without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(
@@ -78,20 +80,55 @@ pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
     Ok(places.collect())
 }
 
-/// Writes the nodes' configuration files into a cluster's directory, and prints the commands to
-/// start them.
+/// Like [`finish`], for a restored or recovered cluster with these groups, in ascending order.
 ///
 /// # Errors
 /// A refusal if a file cannot be written.
-pub(super) fn finish(
+pub(super) fn finish_with_groups(
     cluster: &ClusterDir,
     dir: &Path,
-    (algorithm, shards): (&str, Option<u16>),
+    (algorithm, groups): (&str, &[GroupId]),
+    hosts: &[HostAddress],
+) -> anyhow::Result<()> {
+    let count = groups.len() as u32;
+    if !config::group_ids(count).eq(groups.iter().copied()) {
+        // These are the groups of a service: no value of `groups` describes them.
+        crate::output::showln!(
+            "{} holds a new cluster; start its nodes with your program, each with every group",
+            dir.display()
+        );
+        return Ok(());
+    }
+    if count == 1 {
+        return finish(cluster, dir, (algorithm, ""), hosts);
+    }
+    for node in (1..).map(NodeId).take(hosts.len()) {
+        let data = cluster.data(node);
+        let written = write_number(&data, count);
+        let written = written.with_context(|| format!("cannot write into {}", data.display()));
+        written.map_err(refused)?;
+    }
+    finish(
+        cluster,
+        dir,
+        (algorithm, &format!("groups = {count}\n")),
+        hosts,
+    )
+}
+
+/// Writes the nodes' configuration files into a cluster's directory, and prints the commands to
+/// start them. `settings` are further lines for every file.
+///
+/// # Errors
+/// A refusal if a file cannot be written.
+fn finish(
+    cluster: &ClusterDir,
+    dir: &Path,
+    (algorithm, settings): (&str, &str),
     hosts: &[HostAddress],
 ) -> anyhow::Result<()> {
     let nodes = || (1..).map(NodeId).zip(hosts);
-    let shards = shards.map(|shards| format!("shards = {shards}\n"));
-    let shards = shards.unwrap_or_default();
+
     let mut peers = String::new();
     for (node, host) in nodes() {
         let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
@@ -103,7 +140,7 @@ pub(super) fn finish(
     for (node, host) in nodes() {
         let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
         let text = format!(
-            "algorithm = \"{algorithm}\"\n{shards}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
+            "algorithm = \"{algorithm}\"\n{settings}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
              [identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\nauthority = \"ca.pem\"\n{peers}",
             listen(host)
         );

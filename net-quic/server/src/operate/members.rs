@@ -1,7 +1,7 @@
 //! `consensus-node members`: changes the membership or the leader of a running group.
 
 use super::{
-    every_group::{Change, answer, ensure_in_each, known_address, lead},
+    every_group::{Change, answer, ensure_with_progress, known_address, lead},
     membership::{ask, ask_all},
     newcomer, reach,
 };
@@ -9,7 +9,7 @@ use crate::{
     exit_status::{DONE, refusal, refused},
     flags::{MembersFlags, MovedNode, Reach},
     node::config::Config,
-    progress::Activity,
+    progress::{Activity, count_groups},
 };
 use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
 use net_quic::{CallError, Client};
@@ -67,7 +67,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             format!("node {node} votes {place}")
         } else if let Some(node) = what.remove {
             let change = Change::Remove(NodeId(node));
-            let done = ensure_in_each(&client, &groups, &change, REMOVE_TIMEOUT).await;
+            let done = change_groups(&client, &groups, &change, REMOVE_TIMEOUT).await;
             let place = place(done.map_err(refused)?);
             settled(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
@@ -88,6 +88,17 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
         crate::output::showln!("{said}");
         Ok(DONE)
     })
+}
+
+/// Makes a change in every group, and prints the progress.
+pub(super) async fn change_groups(
+    client: &Client,
+    groups: &[GroupId],
+    change: &Change,
+    within: Duration,
+) -> anyhow::Result<Index> {
+    let progress = count_groups("members", groups.len());
+    ensure_with_progress(client, groups, change, within, &progress).await
 }
 
 /// Rejects operations that a service's own program must perform.
@@ -113,7 +124,7 @@ fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
 /// Promotes a node once it has caught up. The operator may have to start it first.
 async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Promote(node);
-    let promoted = ensure_in_each(client, groups, &change, PROGRESS_DELAY).await;
+    let promoted = change_groups(client, groups, &change, PROGRESS_DELAY).await;
     let waits = |answer: ManageError| answer.is_passing() || answer == ManageError::Unknown;
     match promoted {
         Err(error) if answer(&error).is_some_and(waits) => {
@@ -122,7 +133,7 @@ async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::R
                  running"
             );
             tokio::select! {
-                promoted = ensure_in_each(client, groups, &change, CATCH_UP_TIMEOUT) => promoted,
+                promoted = change_groups(client, groups, &change, CATCH_UP_TIMEOUT) => promoted,
                 never = report_catch_up(client, groups, node) => match never {},
             }
         }
@@ -130,7 +141,7 @@ async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::R
     }
 }
 
-/// Reports how far `node` has caught up. With several groups, `ensure_in_each` counts them instead.
+/// Reports how far `node` has caught up. With several groups, `change_groups` counts them instead.
 async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> Infallible {
     let [group] = groups else {
         return std::future::pending().await;
@@ -204,7 +215,7 @@ async fn readdress(
         }
     }
     let change = Change::Move(*node, to.clone());
-    ensure_in_each(client, groups, &change, CHANGE_TIMEOUT).await
+    change_groups(client, groups, &change, CHANGE_TIMEOUT).await
 }
 
 /// Whether a process responded but failed to authenticate as the node.

@@ -247,7 +247,7 @@ mod tests {
 
     /// The last node tried may have known no leader, or none may have been reachable.
     #[test]
-    fn an_operator_is_told_whether_any_node_answers_and_whether_one_leads() {
+    fn an_operator_is_told_whether_any_node_responds_and_whether_one_leads() {
         let down = || Err(CallError::Timeout);
         let knows = |leader: Option<u16>| Ok(json!({ "leader": leader }));
         assert_eq!(leaderless(&[down(), down()]), "no node answers");

@@ -11,6 +11,7 @@ mod membership;
 mod newcomer;
 mod reach;
 mod recover;
+mod recover_groups;
 mod restore_shards;
 mod transactions;
 

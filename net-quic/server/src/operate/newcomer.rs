@@ -1,8 +1,9 @@
 //! `members --add`: creates a new node's files and adds it to every group.
 
 use super::{
-    every_group::{Change, answer, ensure_in_each, withdraw},
+    every_group::{Change, answer, withdraw},
     layout,
+    members::change_groups,
     membership::{MemberInfo, Membership, Survey},
 };
 use crate::{
@@ -59,7 +60,7 @@ pub(super) async fn add(
             ));
         }
         let add = Change::Add(member_at(*number, disk, host));
-        let added = ensure_in_each(client, groups, &add, within).await;
+        let added = change_groups(client, groups, &add, within).await;
         let added = added.map_err(|error| refusal(newcomer.undecided(&error)))?;
         return Ok(newcomer.finish_added(groups, added, config_file));
     }
@@ -80,7 +81,7 @@ pub(super) async fn add(
         None => newcomer.make(&authority, &config, directory, host, &attempt)?,
     };
     let member = member_at(newcomer.number, disk, host);
-    match ensure_in_each(client, groups, &Change::Add(member.clone()), within).await {
+    match change_groups(client, groups, &Change::Add(member.clone()), within).await {
         Ok(index) => Ok(newcomer.finish_added(groups, index, config_file)),
         Err(error) if answer(&error) == Some(ManageError::Impossible) => {
             // Earlier groups may already have added the node, so undo that.
@@ -341,7 +342,7 @@ mod tests {
     /// Two commands may pick the same ID, and an operator may have symlinked the directory to a
     /// disk.
     #[test]
-    fn what_others_have_made_for_a_node_of_that_number_stays() {
+    fn existing_files_for_the_same_node_id_are_kept() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().join("cluster");
         let founder = "127.0.0.1:1".parse().expect("it is an address");
@@ -372,7 +373,7 @@ mod tests {
     /// Regression test: the command was interrupted while waiting for a leader, and each retry used
     /// another ID.
     #[test]
-    fn an_add_that_was_cut_off_before_any_group_knew_the_node_goes_on_with_it() {
+    fn an_add_that_was_interrupted_before_any_group_knew_the_node_resumes() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().join("cluster");
         let founder = "127.0.0.1:1".parse().expect("it is an address");
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_is_where_the_file_says_and_another_node_where_the_log_says() {
+    fn addresses_of_initial_members_come_from_the_file_and_others_from_the_log() {
         let config = config();
         // Node 2 was removed. Node 3 has rejoined and then moved. Node 4 was added.
         let status = json!({ "members": { "index": 9, "voters": [

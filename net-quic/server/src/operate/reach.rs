@@ -160,7 +160,7 @@ mod tests {
     use tokio::{sync::oneshot, task::spawn_blocking};
 
     #[test]
-    fn founders_of_a_service_are_numbered_in_their_order_and_others_by_name() {
+    fn initial_members_of_a_service_are_numbered_in_order_and_others_by_name() {
         let at = ["db1:1", "4=db4:1", "db2:1"].map(|text| text.parse::<NodeAt>());
         let at: Result<Vec<_>, _> = at.into_iter().collect();
         let hosts = numbered(&at.expect("they can be reached"));

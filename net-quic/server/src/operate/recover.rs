@@ -1,6 +1,6 @@
 //! `consensus-node recover`: creates a new cluster from the surviving nodes after a loss of quorum.
 
-use super::layout;
+use super::{layout, recover_groups};
 use crate::{
     exit_status::{DONE, INTERRUPTED, one_line, refusal, refused},
     flags::RecoverFlags,
@@ -10,8 +10,9 @@ use crate::{
     wal,
 };
 use consensus_core::{
-    Contract, Index, NodeId,
+    Contract, GroupId, Index, NodeId,
     runtime::Runnable,
+    sharded,
     storage::{
         founding::Founding,
         wal::{OpenError, RealFileSystem},
@@ -25,9 +26,12 @@ use net_quic::{
 };
 use std::{
     collections::BTreeSet,
+    fs,
     io::ErrorKind,
+    iter,
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::atomic::AtomicBool,
 };
 
 /// Runs `recover`.
@@ -51,32 +55,52 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
     {
         return Ok(INTERRUPTED);
     }
-    if let (Some(cluster), Some(into)) = (founded?, &flags.into) {
-        layout::finish(&cluster, into, (name, None), &flags.at)?;
+    if let (Some((cluster, groups)), Some(into)) = (founded?, &flags.into) {
+        layout::finish_with_groups(&cluster, into, (name, &groups), &flags.at)?;
     }
     Ok(DONE)
 }
 
 /// The protocol named in the directories. `None` if all are from the first release, which did not
 /// record it, or that file is corrupt. The records then identify the protocol.
+///
+/// # Errors
+/// A refusal for shards.
 fn protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
     for dir in dirs {
-        let founding = match Founding::read(&RealFileSystem, dir) {
-            Err(error) if is_corruption(&error) => None,
-            founding => founding.map_err(refused)?,
-        };
-        if let Some(name) = founding.and_then(|founding| founding.protocol) {
-            return Ok(Some(name));
+        // A host names the protocol in each group's directory.
+        let groups = fs::read_dir(dir.join("groups"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let groups = groups
+            .map(|entry| entry.path())
+            .filter(|path| path.is_dir());
+        for group in iter::once(dir.clone()).chain(groups) {
+            let founding = match Founding::read(&RealFileSystem, &group) {
+                Err(error) if is_corruption(&error) => None,
+                founding => founding.map_err(refused)?,
+            };
+            match founding.and_then(|founding| founding.protocol) {
+                Some(name) if name == sharded::NAME => {
+                    return Err(refused(RecoveryError::Shards(dir.clone())));
+                }
+                Some(name) => return Ok(Some(name)),
+                None => {}
+            }
         }
     }
     Ok(None)
 }
 
+/// A new cluster and its groups.
+type Recovered = (ClusterDir, Vec<GroupId>);
+
 struct Attempt<'a> {
     flags: &'a RecoverFlags,
     places: &'a [SocketAddr],
     named: Option<String>,
-    result: Option<(&'static str, anyhow::Result<Option<ClusterDir>>)>,
+    result: Option<(&'static str, anyhow::Result<Option<Recovered>>)>,
 }
 
 impl Visitor for Attempt<'_> {
@@ -85,30 +109,65 @@ impl Visitor for Attempt<'_> {
         if self.result.is_some() || !is_named || A::CONTRACT != Contract::ReplicatedLog {
             return;
         }
+        let (flags, places, dirs) = (self.flags, self.places, &self.flags.survivors);
         let activity = Activity::begin("recover", "reading the surviving data directories");
-        let read = read::<A>(&self.flags.survivors, self.named.is_some());
+        let single = (!dirs.iter().any(|dir| recover_groups::has_groups(dir)))
+            .then(|| read::<A>(dirs, self.named.is_some()));
+        let read = match single {
+            // A copy without subdirectories shows its groups only in the log.
+            None | Some(Err(RecoveryError::MoreGroups { .. })) => {
+                recover_groups::read::<A>(dirs).map(Survivors::Hosts)
+            }
+            Some(read) => read.map(Survivors::Single),
+        };
         drop(activity);
         // If no directory names a protocol, another one may be able to decode these records.
         if matches!(read, Err(RecoveryError::Records { .. })) && self.named.is_none() {
             return;
         }
-        let found = |into: &Path, best: &Survivor| {
-            let step = format!("writing the data directories in {}", into.display());
-            let _activity = Activity::begin("recover", step);
-            let founded = interrupt::stoppable(|stopped| {
-                recovery::recover_unless::<A>(stopped, best, into, self.places)
-            })?;
-            founded.map_err(|error| match error {
-                RecoveryError::Stopped => error.into(),
-                _ => refused(error),
-            })
-        };
-        let read = read.map_err(unread);
-        let founded = read.and_then(|read| {
-            report_damage(&read, self.flags.into.is_some())?;
-            report_and_recover(self.flags, &read.survivors, found)
+        let founded = read.map_err(unread).and_then(|read| match read {
+            Survivors::Single(read) => {
+                report_damage(&read, flags.into.is_some())?;
+                let best = report(&read.survivors)?;
+                create(flags, vec![GroupId::default()], &|stopped, into| {
+                    recovery::recover_unless::<A>(stopped, best, into, places)
+                })
+            }
+            Survivors::Hosts(read) => create(flags, read.report()?, &|stopped, into| {
+                recovery::recover_groups_unless::<A>(stopped, &read.hosts, into, places)
+            }),
         });
         self.result = Some((A::NAME, founded));
+    }
+}
+
+enum Survivors {
+    Single(Read),
+    Hosts(recover_groups::Read),
+}
+
+type Recover<'a> = &'a (dyn Fn(&AtomicBool, &Path) -> Result<ClusterDir, RecoveryError> + Sync);
+
+/// Creates the new cluster with `groups`, if the flags ask for it and accept the loss.
+fn create(
+    flags: &RecoverFlags,
+    groups: Vec<GroupId>,
+    recover: Recover<'_>,
+) -> anyhow::Result<Option<Recovered>> {
+    let Some(into) = &flags.into else {
+        return Ok(None);
+    };
+    if !flags.accept_loss {
+        return Err(refusal(
+            "nothing was written: add --accept-loss to create a new cluster without the entries that may be lost",
+        ));
+    }
+    let step = format!("writing the data directories in {}", into.display());
+    let _activity = Activity::begin("recover", step);
+    match interrupt::stoppable(|stopped| recover(stopped, into))? {
+        Ok(cluster) => Ok(Some((cluster, groups))),
+        Err(error @ RecoveryError::Stopped) => Err(error.into()),
+        Err(error) => Err(refused(error)),
     }
 }
 
@@ -136,8 +195,6 @@ struct Read {
 fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryError> {
     let mut read = Read::default();
     for dir in dirs {
-        // Each group has its own snapshots, so this fallback works only for a single group.
-        let has_groups = dir.join("groups").exists();
         let shown = dir.display();
         let line = match Survivor::read::<A>(dir) {
             Ok(survivor) => {
@@ -148,7 +205,7 @@ fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryE
                 "left out: {shown}, because its log rests on a snapshot that is not whole: {}",
                 error.problem()
             ),
-            Err(RecoveryError::Log(error)) if is_corruption(&error) && !has_groups => {
+            Err(RecoveryError::Log(error)) if is_corruption(&error) => {
                 let why = advice(one_line(&error.into()), false);
                 match Survivor::read_damaged::<A>(dir) {
                     Ok(survivor) if survivor.last() > Index::ZERO => {
@@ -171,7 +228,7 @@ fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryE
 
 /// Whether a file is corrupt or missing, or its disk is failing. Any other error is a usage
 /// mistake.
-fn is_corruption(error: &OpenError) -> bool {
+pub(super) fn is_corruption(error: &OpenError) -> bool {
     use OpenError::{Damaged, Io, MissingSegment, OlderCopy};
     match error {
         Damaged(_) | MissingSegment { .. } | OlderCopy { .. } => true,
@@ -189,7 +246,7 @@ fn is_corruption(error: &OpenError) -> bool {
 ///
 /// # Errors
 /// A refusal if no survivor is usable, or the new cluster would have less data than that snapshot.
-fn report_damage(read: &Read, founds: bool) -> anyhow::Result<()> {
+fn report_damage(read: &Read, creates: bool) -> anyhow::Result<()> {
     for line in &read.damage {
         crate::output::showln!("{line}");
     }
@@ -202,12 +259,12 @@ fn report_damage(read: &Read, founds: bool) -> anyhow::Result<()> {
     let way = newest.map(|snapshot| {
         let (file, last) = (snapshot.file().display(), snapshot.manifest().index);
         format!(
-            "the whole state at entry {last} is left in {file}: found a new cluster on it, without what came later, with \
+            "the whole state at entry {last} is left in {file}: create a new cluster from it, without the later entries, with \
              `{program} restore {file} DIR --at HOST:PORT,…`, or on a backup that is newer"
         )
     });
     match way {
-        Some(way) if founds || best.is_none() => Err(refusal(way)),
+        Some(way) if creates || best.is_none() => Err(refusal(way)),
         Some(way) => {
             crate::output::showln!("{way}");
             Ok(())
@@ -219,21 +276,14 @@ fn report_damage(read: &Read, founds: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Prints what survives and what may be lost, and creates the new cluster if the loss was accepted.
-fn report_and_recover(
-    flags: &RecoverFlags,
-    survivors: &[Survivor],
-    found: impl FnOnce(&Path, &Survivor) -> anyhow::Result<ClusterDir>,
-) -> anyhow::Result<Option<ClusterDir>> {
+/// Prints the entries that survive and those that may be lost, and returns the best survivor.
+fn report(survivors: &[Survivor]) -> anyhow::Result<&Survivor> {
     if let Some(other) = survivors
         .iter()
         .find(|s| s.cluster() != survivors[0].cluster())
     {
-        return Err(refusal(format!(
-            "{} and {} belong to different clusters",
-            survivors[0].dir().display(),
-            other.dir().display()
-        )));
+        let dirs = [survivors[0].dir(), other.dir()].map(Path::to_owned);
+        return Err(refused(RecoveryError::DifferentClusters(dirs)));
     }
     let best = Survivor::best(survivors).ok_or_else(|| refusal("no data directory was given"))?;
     for survivor in survivors {
@@ -257,18 +307,12 @@ fn report_and_recover(
     if let Some(advice) = start_instead(directories) {
         crate::output::showln!("{advice}");
     }
-    match &flags.into {
-        None => Ok(None),
-        Some(_) if !flags.accept_loss => Err(refusal(
-            "nothing was written: add --accept-loss to create a new cluster without the entries that may be lost",
-        )),
-        Some(into) => found(into, best).map(Some),
-    }
+    Ok(best)
 }
 
 /// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node
 /// and whether it is corrupt.
-fn start_instead(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
+pub(super) fn start_instead(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
     let (damaged, whole): (Vec<_>, Vec<_>) = directories.partition(|(_, is_damaged)| *is_damaged);
     // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
     let nodes: BTreeSet<_> = whole.into_iter().map(|(node, _)| node).collect();
@@ -299,22 +343,23 @@ mod tests {
         };
         assert_eq!(advice(&[(3, false), (3, false)]), None);
         assert_eq!(advice(&[(1, false), (3, true)]), None);
-        let said = advice(&[(1, false), (3, false), (3, false)]).unwrap_or_default();
-        assert!(said.starts_with("if these 2 nodes"), "{said}");
-        let said = advice(&[(1, false), (2, true), (3, false)]).unwrap_or_default();
-        assert!(said.starts_with("if the undamaged 2 nodes"), "{said}");
+        let message = advice(&[(1, false), (3, false), (3, false)]).unwrap_or_default();
+        assert!(message.starts_with("if these 2 nodes"), "{message}");
+        let message = advice(&[(1, false), (2, true), (3, false)]).unwrap_or_default();
+        assert!(message.starts_with("if the undamaged 2 nodes"), "{message}");
     }
 
     /// That advice is for starting a node, and is dangerous while the quorum is lost.
     #[test]
     fn no_directory_comes_with_the_advice_to_format_it_or_to_rejoin() {
-        let said = |error: OpenError| unread(error.into()).to_string();
-        let dir = std::env::temp_dir().join("xtask-no-such-folder");
-        let slip = said(OpenError::NotFormatted { dir });
-        assert!(slip.starts_with("there is no directory"), "{slip}");
-        let dir = std::env::temp_dir();
-        assert!(said(OpenError::NotFormatted { dir }).ends_with("holds no log"));
-        let lost = said(OpenError::MissingSegment {
+        let message = |error: OpenError| unread(error.into()).to_string();
+        let empty = tempfile::tempdir().expect("a temporary directory");
+        let dir = empty.path().join("missing");
+        let typo = message(OpenError::NotFormatted { dir });
+        assert!(typo.starts_with("there is no directory"), "{typo}");
+        let dir = empty.path().to_owned();
+        assert!(message(OpenError::NotFormatted { dir }).ends_with("holds no log"));
+        let lost = message(OpenError::MissingSegment {
             file: "1.wal".into(),
             why: "it was sealed",
         });

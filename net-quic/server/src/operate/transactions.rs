@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_against_the_known_outcome_is_refused_with_that_outcome() {
+    fn a_decision_against_the_known_outcome_is_rejected_with_that_outcome() {
         let transaction = "3:1:7=abort".parse::<Settlement>().expect("it is one");
         let said = contradicted(transaction.transaction, Outcome::Commit);
         assert!(said.starts_with("node 3 has committed 3:1:7"), "{said}");
@@ -261,7 +261,7 @@ mod tests {
     /// A restarted coordinator aborts its undecided transactions, while an operator could commit
     /// one in a single database.
     #[test]
-    fn what_a_coordinator_has_no_record_of_is_left_to_it() {
+    fn a_transaction_that_its_coordinator_has_no_record_of_is_left_to_it() {
         let settlement = "1:1:7=commit".parse::<Settlement>().expect("it is one");
         let deciders = [NodeId(1), NodeId(3)];
         let said = objection(&settlement, &Ok(None), &deciders, false);

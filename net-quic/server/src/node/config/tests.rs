@@ -18,23 +18,25 @@ address = "127.0.0.1:4700"
 "#;
 
 fn read(name: &str, text: &str) -> anyhow::Result<Config> {
-    let file = std::env::temp_dir().join(format!("xtask-{}-{name}.toml", std::process::id()));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join(format!("{name}.toml"));
     fs::write(&file, text).expect("the test directory is writable");
-    let config = Config::read(&file);
-    fs::remove_file(&file).expect("it is there");
-    config
+    Config::read(&file)
 }
 
 #[test]
 fn relative_paths_are_relative_to_the_file() {
-    let config = read("paths", GOOD).expect("it is good");
-    assert_eq!(config.data, std::env::temp_dir().join("data"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("paths.toml");
+    fs::write(&file, GOOD).expect("the test directory is writable");
+    let config = Config::read(&file).expect("it is good");
+    assert_eq!(config.data, dir.path().join("data"));
     assert_eq!(config.identity.key, Path::new("/etc/node-1.key"));
     assert_eq!(config.durability, Durability::Fsync);
 }
 
 #[test]
-fn a_wrong_file_is_one_line_that_says_what_and_where() {
+fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
     for (name, from, to, says) in [
         (
             "missing",
@@ -266,8 +268,10 @@ fn a_node_does_not_listen_at_a_name_that_leads_no_other_machine_to_it() {
 
 #[test]
 fn a_file_is_read_as_editors_save_it() {
-    let expected = read("plain", GOOD).expect("it is good");
-    let file = std::env::temp_dir().join(format!("xtask-{}-saved.toml", std::process::id()));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("saved.toml");
+    fs::write(&file, GOOD).expect("the test directory is writable");
+    let expected = Config::read(&file).expect("it is good");
     let marked = format!("\u{feff}{GOOD}");
     let wide = marked.encode_utf16();
     for bytes in [
@@ -281,7 +285,6 @@ fn a_file_is_read_as_editors_save_it() {
     fs::write(&file, b"algorithm = \"\xe4\"").expect("the test directory is writable");
     let error = Config::read(&file).expect_err("Latin 1").to_string();
     assert!(error.contains("save the file as UTF-8"), "{error}");
-    fs::remove_file(&file).expect("it is there");
 }
 
 #[test]
@@ -394,7 +397,7 @@ fn characters_that_no_one_sees_are_skipped_in_addresses_and_disks() {
 }
 
 #[test]
-fn what_a_cluster_writes_a_node_reads() {
+fn a_serialized_configuration_reads_back_unchanged() {
     let mut config = read("round", GOOD).expect("it is good");
     config.peers.clear();
     config.supervisor = Some(Supervisor {

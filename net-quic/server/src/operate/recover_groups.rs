@@ -1,0 +1,101 @@
+//! The part of `consensus-node recover` for nodes with several groups.
+
+use super::recover::{is_corruption, start_instead};
+use crate::{
+    exit_status::{one_line, refused},
+    node::{advice, config::group_ids, read_number},
+    output::showln,
+};
+use consensus_core::{GroupId, runtime::Runnable};
+use net_quic::recovery::{HostSurvivor, RecoveryError, Survivor};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// Whether a data directory has, or once had, a group other than group 0.
+pub(super) fn has_groups(dir: &Path) -> bool {
+    let mut entries = fs::read_dir(dir.join("groups"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
+}
+
+/// The contents of the data directories.
+#[derive(Default)]
+pub(super) struct Read {
+    pub(super) hosts: Vec<HostSurvivor>,
+    /// One line for each defect.
+    damage: Vec<String>,
+    /// The setting `groups` of `consensus-node node`. A service's directories have none.
+    configured: Option<u32>,
+}
+
+/// Reads the directories as protocol `A`.
+pub(super) fn read<A: Runnable>(dirs: &[PathBuf]) -> Result<Read, RecoveryError> {
+    let mut read = Read::default();
+    for dir in dirs {
+        let shown = dir.display();
+        match read_number(dir) {
+            Ok(number) => read.configured = read.configured.max(number),
+            Err(error) => read.damage.push(one_line(&error)),
+        }
+        match HostSurvivor::read_damaged::<A>(dir) {
+            Ok(host) => {
+                let line = |why: &String| format!("{shown} counts only where it is intact: {why}");
+                read.damage.extend(host.damage().iter().map(line));
+                read.hosts.push(host);
+            }
+            Err(RecoveryError::Log(error)) if is_corruption(&error) => {
+                let why = one_line(&error.into());
+                let line = format!("left out: {shown}, because its log is damaged: {why}");
+                read.damage.push(line);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(read)
+}
+
+impl Read {
+    /// Prints the damage, the best survivor of each group and the entries that may be lost. Returns
+    /// the groups.
+    ///
+    /// # Errors
+    /// A refusal if some group has no survivor.
+    pub(super) fn report(&self) -> anyhow::Result<Vec<GroupId>> {
+        for line in &self.damage {
+            // Rejoining is impossible without a quorum.
+            showln!("{}", advice(line.clone(), false));
+        }
+        let best = HostSurvivor::best(&self.hosts).map_err(refused)?;
+        let groups: Vec<_> = best.iter().map(Survivor::group).collect();
+        // With fewer groups, keys would be looked for in the wrong ones.
+        let mut configured = self.configured.into_iter().flat_map(group_ids);
+        if let Some(missing) = configured.find(|group| groups.binary_search(group).is_err()) {
+            return Err(refused(RecoveryError::GroupLost(missing)));
+        }
+        for survivor in &best {
+            showln!("group {}: best: {survivor}", survivor.group());
+        }
+        showln!(
+            "kept: {} groups, each up to its last entry held, with the clients' sessions",
+            groups.len()
+        );
+        let unknown_groups = match self.configured {
+            Some(_) => "",
+            None => ", and every group that is not listed above",
+        };
+        showln!(
+            "LOST: every later entry{unknown_groups}. The nodes that are missing may have \
+             acknowledged some without these, and nothing here can tell how many"
+        );
+        let hosts = self.hosts.iter();
+        let hosts = hosts.map(|host| (host.node(), !host.damage().is_empty()));
+        if let Some(advice) = start_instead(hosts) {
+            showln!("{advice}");
+        }
+        Ok(groups)
+    }
+}

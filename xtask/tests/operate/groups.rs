@@ -1,0 +1,338 @@
+//! Backup, restore and recovery of clusters with many groups.
+
+use super::{
+    cluster::{Cluster, Load, PATIENCE, TestDir, call, keys, listed, places},
+    recover::{damage_log, flip_bit},
+};
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, GroupId, NodeId, contract::register::Version, kv, kv::store::KeyValue,
+};
+use multipaxos::MultiPaxos;
+use net_quic::{
+    Client, ClusterDir,
+    backup::{Backup, BackupError, BackupOptions, GroupsBackup, SnapshotError},
+    node::{Host, ReplicaNode, ReplicaSettings},
+    recovery::{self, HostSurvivor},
+};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs,
+    net::SocketAddr,
+    process::Command,
+    sync::atomic::Ordering::SeqCst,
+    thread,
+    time::{Duration, Instant},
+};
+use tokio::task::block_in_place;
+
+const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
+const CUSTOMER: ClientId = ClientId(77);
+
+/// Runs a command line whose words contain no spaces.
+fn run(directory: &TestDir, status: i32, line: &str) -> String {
+    block_in_place(|| directory.ended(status, &line.split(' ').collect::<Vec<_>>()))
+}
+
+/// An operation whose result differs if it is executed twice.
+fn once() -> Option<kv::Operation> {
+    Some(kv::Operation::CompareAndSet {
+        key: Bytes::from_static(b"once"),
+        expected: Version(0),
+        value: Bytes::from_static(b"done"),
+    })
+}
+
+/// Writes `key-0`, `key-1`, … into a group, at least `count`. Returns their number.
+async fn write(client: &Client, group: GroupId, count: u64) -> u64 {
+    let load = Load::start(client.group(group));
+    load.more(count).await;
+    load.end().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_command_backs_up_all_groups_and_one_restores_them() {
+    let directory = TestDir::new("groups-backup");
+    let mut old = Cluster::found_groups(&directory, 3);
+    let client = old.client("client");
+    call(&client.group(GROUPS[1]), CUSTOMER, 0, None).await;
+    let done = call(&client.group(GROUPS[1]), CUSTOMER, 1, once()).await;
+    for key in ["a", "b", "c", "d"] {
+        run(
+            &directory,
+            0,
+            &format!("kv {key} {key} --config old/node-1.toml"),
+        );
+    }
+    // The file names the groups, so a node may be down.
+    old.kill_node(3);
+    let loads = GROUPS.map(|group| Load::start(client.group(group)));
+    for load in &loads {
+        load.more(20).await;
+    }
+    let acknowledged = loads.each_ref().map(|load| load.written.load(SeqCst));
+    let output = run(&directory, 0, "backup all --config old/node-1.toml");
+    assert!(output.contains("3 groups of cluster"), "{output}");
+    for load in loads {
+        load.end().await;
+    }
+    old.kill();
+    assert_eq!(run(&directory, 0, "backup --verify all"), output);
+
+    for (size, algorithm) in [(1, "raft"), (3, "multipaxos")] {
+        let places = places(size);
+        let at = listed(&places);
+        let line = format!("restore all {algorithm} --at {at} --algorithm {algorithm}");
+        run(&directory, 0, &line);
+        let new = Cluster::start(directory.0.join(algorithm), places);
+        let client = new.client("client");
+        for (group, count) in GROUPS.into_iter().zip(acknowledged) {
+            keys(&client.group(group), count).await;
+            write(&client, group, 3).await;
+        }
+        assert_eq!(
+            call(&client.group(GROUPS[1]), CUSTOMER, 1, once()).await,
+            done
+        );
+        // Every key is routed to the same group as before.
+        for key in ["a", "b", "c", "d"] {
+            let line = format!("kv {key} --config {algorithm}/node-1.toml");
+            assert_eq!(run(&directory, 0, &line).trim_end(), key);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partial_backup_of_groups_never_looks_complete() {
+    let directory = TestDir::new("groups-partial");
+    let _cluster = Cluster::found_groups(&directory, 3);
+    run(&directory, 0, "backup all --config old/node-1.toml");
+    let (file, copy) = (directory.0.join("all"), directory.0.join("copy"));
+    let whole = fs::read(&file).unwrap();
+
+    let line = "backup all --per-second 1 --config old/node-1.toml";
+    let mut command = Command::new(crate::program());
+    let command = command.args(line.split(' ')).current_dir(&directory.0);
+    let mut killed = command.spawn().unwrap();
+    // The first group is complete, and the rate limit holds up the others.
+    let (part, until) = (directory.0.join("all.part"), Instant::now() + PATIENCE);
+    while !fs::metadata(&part).is_ok_and(|part| part.len() > 50) {
+        assert!(Instant::now() < until, "nothing arrives");
+        thread::sleep(Duration::from_millis(5));
+    }
+    kill_process(Pid::from_child(&killed), Signal::KILL).unwrap();
+    killed.wait().unwrap();
+    assert_eq!(fs::read(&file).unwrap(), whole, "the older backup is kept");
+    run(&directory, 1, "backup --verify all.part");
+    let at = listed(&places(1));
+    run(&directory, 2, &format!("restore all.part new --at {at}"));
+    assert_eq!(directory.named("new"), 0);
+
+    let is_damaged = |bytes: &[u8]| {
+        fs::write(&copy, bytes).unwrap();
+        matches!(
+            GroupsBackup::verify(&copy),
+            Err(SnapshotError::Damaged { .. })
+        )
+    };
+    for at in 0..whole.len() {
+        let mut changed = whole.clone();
+        changed[at] ^= 0x80;
+        assert!(
+            is_damaged(&changed) && is_damaged(&whole[..at]),
+            "byte {at}"
+        );
+    }
+    assert!(is_damaged(&[&whole[..], b"\n"].concat()));
+    assert!(Backup::verify(&file).is_err(), "it passes as one group");
+
+    // A file with too few groups must not yield a backup of only those.
+    let config = fs::read_to_string(directory.0.join("old/node-1.toml")).unwrap();
+    let wrong = config.replace("groups = 3", "groups = 2");
+    fs::write(directory.0.join("old/wrong.toml"), wrong).unwrap();
+    let error = run(&directory, 2, "backup two --config old/wrong.toml");
+    assert!(error.contains("`groups` is 2 in this file"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_group_is_recovered_from_its_own_best_survivor() {
+    let directory = TestDir::new("groups-recover");
+    let mut old = Cluster::found_groups(&directory, 3);
+    let (client, program) = (old.client("client"), crate::program().as_ref());
+    let mut written = [0; 3];
+    written[0] = write(&client, GROUPS[0], 10).await;
+    // Group 1 has a snapshot on node 1.
+    run(
+        &directory,
+        0,
+        "backup first --group 1 --node 1 --config old/node-1.toml",
+    );
+    // Group 2 is written without node 2, and group 3 without node 1.
+    old.stop_node(2);
+    written[1] = write(&client, GROUPS[1], 20).await;
+    run(
+        &directory,
+        0,
+        "members --remove 2 --group 2 --config old/node-1.toml",
+    );
+    old.start_node(2, program);
+    old.stop_node(1);
+    written[2] = write(&client, GROUPS[2], 30).await;
+    old.kill();
+    fs::remove_dir_all(directory.0.join("old/data-3")).unwrap();
+
+    let survivors = "recover old/data-1 old/data-2";
+    let output = run(&directory, 0, survivors);
+    assert!(output.contains("group 2: best: old/data-1:"), "{output}");
+    assert!(output.contains("group 3: best: old/data-2:"), "{output}");
+    let places = places(3);
+    let into = format!("{survivors} --into new --at {}", listed(&places));
+    let error = run(&directory, 2, &into);
+    assert!(
+        error.contains("--accept-loss") && directory.named("new") == 0,
+        "{error}"
+    );
+    run(&directory, 0, &format!("{into} --accept-loss"));
+    let new = Cluster::start(directory.0.join("new"), places);
+    let client = new.client("client");
+    for (group, count) in GROUPS.into_iter().zip(written) {
+        assert_eq!(keys(&client.group(group), count).await, count);
+        write(&client, group, 3).await;
+    }
+
+    // A group without an intact state is an error, unless another survivor has it.
+    let data = directory.0.join("old/data-1");
+    let mut snapshots = fs::read_dir(data.join("groups/1/snapshots")).unwrap();
+    let snapshot = snapshots.next().unwrap().unwrap().path();
+    flip_bit(&snapshot, 40);
+    let error = run(&directory, 2, "recover old/data-1");
+    assert!(error.contains("intact state of group 1"), "{error}");
+    let output = run(&directory, 0, survivors);
+    assert!(output.contains("group 1: best: old/data-2:"), "{output}");
+    // If its log is unreadable from the start, that snapshot is all that node 1 has.
+    flip_bit(&snapshot, 40);
+    damage_log(&data, |_| 0);
+    let output = run(&directory, 0, survivors);
+    assert!(
+        output.contains("old/data-1 counts only where it is intact"),
+        "{output}"
+    );
+    let error = run(&directory, 2, "recover old/data-1");
+    assert!(error.contains("intact state of group 2"), "{error}");
+}
+
+/// The hosts of a service, and their replicas.
+struct Service {
+    hosts: Vec<Host>,
+    _replicas: Vec<ReplicaNode<MultiPaxos>>,
+}
+
+impl Service {
+    /// `placement` has the initial members of each group.
+    async fn start(cluster: &ClusterDir, nodes: u16, placement: &[(u32, &[u16])]) -> Self {
+        let (mut hosts, mut replicas) = (Vec::new(), Vec::new());
+        for node in 1..=nodes {
+            let settings = cluster.host_settings(NodeId(node)).unwrap();
+            let host = cluster.start_host(settings).await.unwrap();
+            for (group, members) in placement.iter().filter(|(_, on)| on.contains(&node)) {
+                let members = members.iter().copied().map(NodeId);
+                let settings = ReplicaSettings::new(GroupId(*group), members);
+                let replica =
+                    host.start_replica(settings, cluster.log_limits(), KeyValue::default());
+                replicas.push(replica.await.unwrap());
+            }
+            hosts.push(host);
+        }
+        Self {
+            hosts,
+            _replicas: replicas,
+        }
+    }
+
+    async fn shutdown(self) {
+        for host in self.hosts {
+            host.shutdown().await;
+        }
+    }
+}
+
+/// Group 0 hides the other groups from a plain status request, and no node has every group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
+    let directory = TestDir::new("groups-service");
+    let addresses = places(3);
+    let cluster = ClusterDir::open_or_create(&directory.0.join("old"), &addresses).unwrap();
+    let placement: [(_, &[_]); 4] = [(0, &[1, 2, 3]), (5, &[2]), (7, &[1]), (9, &[3])];
+    let mut service = Service::start(&cluster, 3, &placement).await;
+    let mut written = Vec::new();
+    for (group, _) in placement {
+        let count = write(
+            &cluster.client().unwrap(),
+            GroupId(group),
+            3 + u64::from(group),
+        )
+        .await;
+        written.push((GroupId(group), count));
+    }
+    service.hosts[1].remove(GroupId(5)).await.unwrap();
+    written.remove(1);
+    let backup = format!("backup all --cluster old --at {}", listed(&addresses));
+    run(&directory, 0, &backup);
+    let holds_everything = async |name: &str, addresses: &[SocketAddr]| {
+        let new = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
+        let service = Service::start(&new, 1, &[(0, &[1]), (7, &[1]), (9, &[1])]).await;
+        assert_eq!(service.hosts[0].groups().len(), written.len());
+        for (group, count) in &written {
+            assert_eq!(
+                keys(&new.client().unwrap().group(*group), *count).await,
+                *count
+            );
+        }
+        service.shutdown().await;
+    };
+    let at = places(1);
+    let output = run(
+        &directory,
+        0,
+        &format!("restore all restored --at {}", listed(&at)),
+    );
+    assert!(
+        output.contains("start its nodes with your program"),
+        "{output}"
+    );
+    holds_everything("restored", &at).await;
+
+    // Only node 3 knows of group 9.
+    service.hosts.pop().unwrap().shutdown().await;
+    let error = run(&directory, 2, &backup);
+    assert!(
+        error.contains("node 3 did not list") && error.contains("--nodes-down"),
+        "{error}"
+    );
+    let (file, mut options) = (directory.0.join("all"), BackupOptions::default());
+    (options.nodes_down_max, options.patience) = (1, Duration::from_secs(10));
+    options.required_groups = [GroupId(9)].into();
+    let taken = cluster
+        .operator()
+        .unwrap()
+        .backup_groups(&file, &options)
+        .await;
+    assert!(
+        matches!(
+            taken,
+            Err(BackupError::Group {
+                group: GroupId(9),
+                ..
+            })
+        ),
+        "{taken:?}"
+    );
+    assert_eq!(GroupsBackup::verify(&file).unwrap().groups().len(), 3);
+    assert_eq!(directory.named("all"), 1, "a partial file is left");
+
+    service.shutdown().await;
+    let read = |node| HostSurvivor::read::<MultiPaxos>(&cluster.data(NodeId(node))).unwrap();
+    let (hosts, into) = ([1, 2, 3].map(read), directory.0.join("recovered"));
+    recovery::recover_groups::<MultiPaxos>(&hosts, &into, &at).unwrap();
+    holds_everything("recovered", &at).await;
+}
