@@ -2,14 +2,14 @@
 
 use super::{
     LIVENESS,
+    backups::{BackupFile, TakenBackup},
     clients::{self, History},
     cluster::{Cluster, setup_failed},
-    operator::{BackupFile, TakenBackup},
     violation,
 };
 use bytes::Bytes;
 use consensus_core::{Contract, GroupId, NodeId, Time, Violation, Wire as _, kv};
-use net_quic::{Client, ClusterDir, explain, recovery::Survivor};
+use net_quic::{Client, ClusterDir, backup::GroupsBackup, explain, recovery::Survivor};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -80,18 +80,34 @@ pub(super) async fn backup_restores(
 ) -> Result<(), Violation> {
     let failed =
         |error: &(dyn std::error::Error + 'static)| violation("backup_restores", explain(error));
-    let (restored, position) = match &backup.file {
-        BackupFile::Log(file) => {
-            let restored = cluster.successor(1, |dir, at| {
-                cluster
-                    .launcher
+    let launcher = &cluster.launcher;
+    let (restored, groups) = match &backup.file {
+        BackupFile::Log(group, file) => {
+            let restored = cluster.successor(None, |dir, at| {
+                launcher
                     .restore(file, dir, at)
                     .map_err(|error| failed(&error))
             })?;
-            (restored, Some(file.manifest().index.0))
+            (restored, vec![(*group, Some(file.manifest().index.0))])
+        }
+        BackupFile::Groups(file) => {
+            // As `consensus-node restore` does, take the groups from the file itself.
+            let file = GroupsBackup::verify(file.file()).map_err(|error| failed(&error))?;
+            if !file.groups().keys().eq(&cluster.groups()) {
+                let detail = format!("the backup has groups {:?}", file.groups().keys());
+                return Err(violation("backup_restores", detail));
+            }
+            let restored = cluster.successor(cluster.hosted, |dir, at| {
+                launcher
+                    .restore_groups(&file, dir, at)
+                    .map_err(|error| failed(&error))
+            })?;
+            let groups = file.groups().iter();
+            let groups = groups.map(|(group, file)| (*group, Some(file.manifest().index.0)));
+            (restored, groups.collect())
         }
         BackupFile::Shards(file) => {
-            let empty = cluster.successor(1, |dir, at| {
+            let empty = cluster.successor(None, |dir, at| {
                 ClusterDir::open_or_create(dir, at).map_err(setup_failed)
             })?;
             let operator = empty.operator()?;
@@ -99,16 +115,14 @@ pub(super) async fn backup_restores(
             restored
                 .map_err(|error| failed(&error))?
                 .map_err(|error| failed(&error))?;
-            (empty, None)
+            (empty, vec![(GroupId(0), None)])
         }
     };
-    let during = || backup.during;
     compare(
         &restored,
         history,
-        backup.group,
-        position,
-        &during,
+        &groups,
+        &|| backup.during,
         "backup_restores",
     )
     .await
@@ -120,57 +134,64 @@ pub(super) async fn cluster_recovers(
     cluster: &Cluster,
     history: &History,
 ) -> Result<(), Violation> {
-    let is_single_log =
-        cluster.launcher.contract() == Contract::ReplicatedLog && cluster.hosted.is_none();
-    if !is_single_log || !cluster.one_in(3) {
+    const PROPERTY: &str = "recovery_keeps_writes";
+    let launcher = &cluster.launcher;
+    if launcher.contract() != Contract::ReplicatedLog || !cluster.one_in(3) {
         return Ok(());
     }
     let began = history.now(cluster);
     cluster.stop().await;
-    let failed = |error| violation("recovery_keeps_writes", explain(&error));
-    let read = |node| cluster.launcher.read_survivor(&cluster.dir.data(node));
-    let survivors: Result<Vec<_>, _> = cluster.members().into_iter().map(read).collect();
-    let mut survivors = survivors.map_err(failed)?;
-    Survivor::share_session_limit(&mut survivors);
-    let best = Survivor::best(&survivors)
-        .ok_or_else(|| violation("recovery_keeps_writes", "no survivor is the best"))?;
-    let recovered = cluster.successor(2, |dir, at| {
-        cluster.launcher.recover(best, dir, at).map_err(failed)
+    let failed = |error| violation(PROPERTY, explain(&error));
+    let dirs = cluster
+        .members()
+        .into_iter()
+        .map(|node| cluster.dir.data(node));
+    let recovered = cluster.successor(cluster.hosted, |dir, at| {
+        if cluster.hosted.is_some() {
+            let hosts: Result<Vec<_>, _> = dirs.map(|data| launcher.read_host(&data)).collect();
+            let recovered = hosts.and_then(|hosts| launcher.recover_groups(&hosts, dir, at));
+            return recovered.map_err(failed);
+        }
+        let survivors = dirs.map(|data| launcher.read_survivor(&data));
+        let mut survivors = survivors.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+        Survivor::share_session_limit(&mut survivors);
+        let best = Survivor::best(&survivors);
+        let best = best.ok_or_else(|| violation(PROPERTY, "no survivor is the best"))?;
+        launcher.recover(best, dir, at).map_err(failed)
     })?;
+    let groups: Vec<_> = cluster
+        .groups()
+        .into_iter()
+        .map(|group| (group, None))
+        .collect();
     let during = || (began, history.now(cluster));
-    compare(
-        &recovered,
-        history,
-        GroupId(0),
-        None,
-        &during,
-        "recovery_keeps_writes",
-    )
-    .await
+    compare(&recovered, history, &groups, &during, PROPERTY).await
 }
 
-/// Adds the contents of `successor` to the history of `group` as reads `during` some time, checks
-/// the history again, and stops `successor`. `position` replaces the log index of the reads.
+/// Adds the contents of `successor` to the history as reads `during` some time, checks the history
+/// again, and stops `successor`. For each of its groups, `origins` has the group of the history and
+/// the log index, if any, that replaces the index of the reads.
 async fn compare(
     successor: &Cluster,
     history: &History,
-    group: GroupId,
-    position: Option<u64>,
+    origins: &[(GroupId, Option<u64>)],
     during: &dyn Fn() -> (Time, Time),
     property: &'static str,
 ) -> Result<(), Violation> {
     let rename =
         |broken: Violation| violation(property, format!("{}: {}", broken.property, broken.detail));
     let client = successor.client()?;
-    let reads = history.workload(group).closing();
-    for read in reads {
-        let is_final = |answer: &_| history.workload(group).is_done(answer);
-        let result = clients::read_once(&client, None, &read, &is_final)
-            .await
-            .map_err(rename)?;
-        history.add_read(group, during(), read, at_position(result, position));
+    for (new_group, &(group, position)) in successor.groups().into_iter().zip(origins) {
+        let reads = history.workload(group).closing();
+        for read in reads {
+            let is_final = |answer: &_| history.workload(group).is_done(answer);
+            let result = clients::read_once(&client.group(new_group), None, &read, &is_final)
+                .await
+                .map_err(rename)?;
+            history.add_read(group, during(), read, at_position(result, position));
+        }
+        history.workload(group).judge().map_err(rename)?;
     }
-    history.workload(group).judge().map_err(rename)?;
     successor.count_check(property, 1);
     successor.stop().await;
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::{Settings, Tally, program::Launcher, replica::Replicas, violation};
 use consensus_core::{Contract, GroupId, NodeId, Violation};
-use net_quic::{Client, ClusterDir, Identity, explain, node::Joins, simulation::World};
+use net_quic::{Client, ClusterDir, explain, node::Joins, simulation::World};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// What a node's configuration file would hold.
+/// The settings of a node that outlast a restart.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeConfig {
     pub(super) machine: NodeId,
@@ -22,11 +22,10 @@ pub(super) struct NodeConfig {
     pub(super) joins: Joins,
 }
 
-/// A request to a running node, like a configuration reload.
-pub(super) enum Reload {
-    Certificate(Identity),
-    Addresses,
-    PreferredLeader(NodeId),
+/// A request to a running node.
+pub(super) enum Signal {
+    /// Rereads the configuration file, as after `SIGHUP`.
+    Reload,
     /// Stops one replica of a host for the given time.
     RestartGroup(GroupId, std::time::Duration),
 }
@@ -43,7 +42,9 @@ pub(crate) struct Cluster {
     pub(super) shards: Option<u16>,
     /// The current members, and nodes that are being added or removed.
     pub(super) nodes: RefCell<BTreeMap<NodeId, NodeConfig>>,
-    pub(super) reloads: RefCell<BTreeMap<NodeId, mpsc::UnboundedSender<Reload>>>,
+    pub(super) signals: RefCell<BTreeMap<NodeId, mpsc::UnboundedSender<Signal>>>,
+    /// The number of clusters that were restored or recovered from this one.
+    successors: Cell<u16>,
     /// The node that is running with a blank or damaged disk, and may therefore fail.
     pub(super) bad_disk: Cell<Option<NodeId>>,
     pub(super) replicas: Replicas,
@@ -73,7 +74,8 @@ impl Cluster {
             hosted: settings.groups,
             shards: settings.shards,
             nodes: RefCell::default(),
-            reloads: RefCell::default(),
+            signals: RefCell::default(),
+            successors: Cell::new(0),
             bad_disk: Cell::new(None),
             replicas: Replicas::default(),
             tally,
@@ -81,13 +83,16 @@ impl Cluster {
         Ok(cluster.start(0))
     }
 
-    /// Starts a new cluster with one group, whose directory `create` makes at the given path and
-    /// addresses. `generation` distinguishes its machines from those of other clusters.
+    /// Starts a new cluster, whose directory `create` makes at the given path and addresses. Its
+    /// nodes are hosts if `hosted` gives a number of groups.
     pub(super) fn successor(
         &self,
-        generation: u16,
+        hosted: Option<u16>,
         create: impl FnOnce(&Path, &[SocketAddr]) -> Result<ClusterDir, Violation>,
     ) -> Result<Rc<Self>, Violation> {
+        // The generation distinguishes its machines from those of other clusters.
+        let generation = self.successors.get() + 1;
+        self.successors.set(generation);
         // The same size, because the options may name quorum sizes.
         let (path, addresses) = place(&self.world, generation, self.initial_members.len() as u16);
         let cluster = Self {
@@ -96,10 +101,11 @@ impl Cluster {
             dir: create(&path, &addresses)?,
             path,
             initial_members: self.initial_members.clone(),
-            hosted: None,
+            hosted,
             shards: self.shards,
             nodes: RefCell::default(),
-            reloads: RefCell::default(),
+            signals: RefCell::default(),
+            successors: Cell::new(0),
             bad_disk: Cell::new(None),
             replicas: Replicas::default(),
             tally: Rc::clone(&self.tally),
@@ -128,6 +134,7 @@ impl Cluster {
     /// Writes the configuration of `node` and starts it.
     pub(super) fn install(self: &Rc<Self>, node: NodeId, config: NodeConfig) {
         self.nodes.borrow_mut().insert(node, config);
+        self.write_config(node);
         let cluster = Rc::clone(self);
         self.world.install(config.machine, async move |process| {
             match cluster.launcher.serve(&cluster, node, process).await {
@@ -178,10 +185,20 @@ impl Cluster {
         self.launcher.contract() == Contract::ReplicatedLog || self.shards.is_some()
     }
 
+    /// Whether the membership of a group can change.
+    pub(super) fn may_change(&self) -> bool {
+        self.has_logs() && self.launcher.has_majority_quorums()
+    }
+
+    /// Whether the other members keep a quorum without any one node.
+    pub(super) fn may_lose_one(&self) -> bool {
+        self.may_change() && self.members().len() >= 3
+    }
+
     /// Sends a request to `node`. It is lost if the node is not running.
-    pub(super) fn reload(&self, node: NodeId, request: Reload) {
-        if let Some(reloads) = self.reloads.borrow().get(&node) {
-            let _ = reloads.send(request);
+    pub(super) fn signal(&self, node: NodeId, signal: Signal) {
+        if let Some(signals) = self.signals.borrow().get(&node) {
+            let _ = signals.send(signal);
         }
     }
 

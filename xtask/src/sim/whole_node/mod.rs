@@ -4,9 +4,11 @@
 //! faults are injected and an operator changes the cluster. After the faults have ended, the
 //! cluster must serve again, its replicas must converge, and its backups must restore.
 
+mod backups;
 mod checks;
 mod clients;
 mod cluster;
+mod config_file;
 mod mistakes;
 mod operator;
 mod program;
@@ -173,7 +175,8 @@ async fn scenario(
         checks::replicas_converge(cluster).await?;
     }
     history.judge(cluster)?;
-    if let Some(backup) = backup {
+    let last_backup = backups::take_while_the_source_dies(cluster, &history).await?;
+    for backup in backup.into_iter().chain(last_backup) {
         checks::backup_restores(cluster, &history, backup).await?;
     }
     checks::cluster_recovers(cluster, &history).await

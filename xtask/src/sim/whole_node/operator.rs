@@ -6,21 +6,24 @@
 
 use super::{
     LIVENESS,
+    backups::{BackupCommand, TakenBackup},
     clients::History,
-    cluster::{Cluster, NodeConfig, Reload, setup_failed},
+    cluster::{Cluster, NodeConfig, Signal, setup_failed},
+    config_file::Edit,
     mistakes, violation,
 };
 use consensus_core::{
-    Contract, GroupId, Index, NodeId, Time, Violation,
+    Contract, NodeId, Violation,
     fault::{BadCertificate, Fault, FaultKind, Part, Target},
     platform,
     runtime::{ManageError, Management},
 };
-use consensus_node::operate::every_group::{self, Change};
+use consensus_node::{
+    node::{Rejoin, config::Config},
+    operate::every_group::{self, Change},
+};
 use net_quic::{
-    Client, ClusterCa, HostAddress, Role,
-    backup::{Backup, BackupOptions, ShardBackup},
-    member,
+    Client, ClusterCa, HostAddress, Role, member,
     node::{self, Joins},
 };
 use std::{fmt::Display, fs, rc::Rc, time::Duration};
@@ -28,18 +31,6 @@ use tokio::time::{sleep, timeout};
 
 /// The timeout of one command.
 const COMMAND: Duration = Duration::from_secs(5);
-
-pub(super) enum BackupFile {
-    Log(Backup),
-    Shards(ShardBackup),
-}
-
-/// A backup, which holds the state of some moment while it was taken.
-pub(super) struct TakenBackup {
-    pub(super) group: GroupId,
-    pub(super) file: BackupFile,
-    pub(super) during: (Time, Time),
-}
 
 struct Operator<'a> {
     cluster: &'a Rc<Cluster>,
@@ -81,14 +72,13 @@ impl Operator<'_> {
         let cluster = self.cluster;
         let (members, node) = (cluster.members(), cluster.pick(&cluster.members()));
         let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
-        let may_change = cluster.has_logs() && cluster.launcher.has_majority_quorums();
-        let may_lose_one = may_change && members.len() >= 3;
+        let (may_change, may_lose_one) = (cluster.may_change(), cluster.may_lose_one());
         let target = Target::Node(node);
         let record = |fault| cluster.world.record_fault(&fault);
         match kind {
             FaultKind::Wipe if may_lose_one => {
                 record(Fault::Wipe(target));
-                self.replace_disk(node).await
+                self.lose_disk(node).await
             }
             FaultKind::Rot if may_lose_one => {
                 record(Fault::Rot(target, Part::Middle));
@@ -135,7 +125,7 @@ impl Operator<'_> {
             };
             let error = match timeout(within, command(cluster.operator()?)).await {
                 Ok(Ok(value)) => return Ok(value),
-                Ok(Err(error)) => error.to_string(),
+                Ok(Err(error)) => format!("{error:#}"),
                 Err(_) => "interrupted".to_owned(),
             };
             world.note(format_args!("operator: {name}: {error}"));
@@ -147,26 +137,22 @@ impl Operator<'_> {
         }
     }
 
-    /// Makes a membership change in every group, as `consensus-node members` does. Returns the
-    /// index of the last one.
-    async fn change(&self, name: &str, change: Change) -> Result<Index, Violation> {
-        let mut index = Index::ZERO;
-        for group in self.cluster.groups() {
-            let command = async |client| {
-                match every_group::ensure_in_each(&client, &[group], &change, COMMAND).await {
-                    // An interrupted attempt has already removed the node.
-                    Err(error)
-                        if matches!(change, Change::Remove(_))
-                            && every_group::answer(&error) == Some(ManageError::Impossible) =>
-                    {
-                        Ok(Index::ZERO)
-                    }
-                    changed => changed,
+    /// Makes a membership change in every group, as `consensus-node members` does.
+    async fn change(&self, name: &str, change: Change) -> Result<(), Violation> {
+        let groups = self.cluster.groups();
+        let command = async |client| {
+            match every_group::ensure_in_each(&client, &groups, &change, COMMAND).await {
+                // An interrupted attempt has already removed the node.
+                Err(error)
+                    if matches!(change, Change::Remove(_))
+                        && every_group::answer(&error) == Some(ManageError::Impossible) =>
+                {
+                    Ok(())
                 }
-            };
-            index = self.persist(name, command).await?;
-        }
-        Ok(index)
+                changed => changed.map(drop),
+            }
+        };
+        self.persist(name, command).await
     }
 
     fn format(&self, node: NodeId) -> Result<consensus_core::DiskId, Violation> {
@@ -176,32 +162,45 @@ impl Operator<'_> {
             .map_err(setup_failed)?
             .name()
             .cluster;
-        let data = dir.data(node);
-        if data.exists() {
-            fs::remove_dir_all(&data).map_err(setup_failed)?;
-        }
-        node::init(&data, id, node).map_err(setup_failed)
+        node::init(&dir.data(node), id, node).map_err(setup_failed)
     }
 
-    async fn replace_disk(&self, node: NodeId) -> Result<(), Violation> {
+    async fn lose_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
-        let mut config = cluster.config(node);
-        world.crash(config.machine).await;
+        world.crash(cluster.config(node).machine).await;
+        fs::remove_dir_all(cluster.dir.data(node)).map_err(setup_failed)?;
         if cluster.one_in(3) {
             world.note("operator: starts the blank disk without a readmission, by mistake");
             self.format(node)?;
             self.run_with_bad_disk(node).await;
         }
-        let new = member(node, self.format(node)?, config.address);
-        let index = self.change("readmit", Change::Readmit(new)).await?;
-        let is_initial = cluster.initial_members.contains(&node) && cluster.hosted.is_none();
-        config.joins = if is_initial {
-            Joins::Again(index)
-        } else {
-            Joins::New
+        self.rejoin(node).await
+    }
+
+    /// Replaces the disk of a stopped node, as `consensus-node node --rejoin` does.
+    async fn rejoin(&self, node: NodeId) -> Result<(), Violation> {
+        let (cluster, file) = (self.cluster, self.cluster.config_file(node));
+        cluster
+            .members()
+            .into_iter()
+            .for_each(|member| cluster.write_config(member));
+        let command = || {
+            let mut rejoin = Rejoin::new(&file, Config::read(&file)?, &cluster.path);
+            // A simulated host numbers its groups from 0, to cover that special group too.
+            rejoin.groups = cluster.groups();
+            anyhow::Ok(rejoin)
         };
-        cluster.install(node, config);
-        self.change("promote", Change::Promote(node)).await?;
+        let readmit = async |_| command()?.readmit(&|_| {}).await;
+        let joins = self.persist("readmit", readmit).await?.joins.into();
+        cluster.install(
+            node,
+            NodeConfig {
+                joins,
+                ..cluster.config(node)
+            },
+        );
+        self.persist("promote", async |_| command()?.promote().await)
+            .await?;
         cluster.count_procedure("rejoin");
         Ok(())
     }
@@ -214,7 +213,7 @@ impl Operator<'_> {
         world.stop(machine).await;
         mistakes::flip_bit(cluster, &cluster.dir.data(node)).map_err(setup_failed)?;
         self.run_with_bad_disk(node).await;
-        self.replace_disk(node).await
+        self.rejoin(node).await
     }
 
     async fn run_with_bad_disk(&self, node: NodeId) {
@@ -257,6 +256,7 @@ impl Operator<'_> {
         sleep(Duration::from_millis(cluster.random(0..=1000))).await;
         cluster.world.crash(cluster.config(node).machine).await;
         cluster.nodes.borrow_mut().remove(&node);
+        fs::remove_file(cluster.config_file(node)).map_err(setup_failed)?;
         cluster.count_procedure("remove");
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Operator<'_> {
         config.address.set_port(config.address.port() + 1);
         cluster.install(node, config);
         for member in cluster.members() {
-            cluster.reload(member, Reload::Addresses);
+            cluster.reconfigure(member, Edit::default());
         }
         let address = HostAddress::try_from(config.address).map_err(setup_failed)?;
         self.change("move", Change::Move(node, address)).await?;
@@ -281,12 +281,16 @@ impl Operator<'_> {
         let group = cluster.pick(&cluster.groups());
         match cluster.random(0..=3) {
             0 => {
-                let prefer = |member| cluster.reload(member, Reload::PreferredLeader(node));
+                let edit = Edit {
+                    preferred_leader: Some(node),
+                    ..Edit::default()
+                };
+                let prefer = |member| cluster.reconfigure(member, edit);
                 cluster.members().into_iter().for_each(prefer);
             }
             1 if cluster.hosted.is_some() => {
                 let after = Duration::from_millis(50 << cluster.random(0..=7));
-                cluster.reload(node, Reload::RestartGroup(group, after));
+                cluster.signal(node, Signal::RestartGroup(group, after));
             }
             _ => {
                 let group = cluster.operator()?.group(group);
@@ -312,7 +316,15 @@ impl Operator<'_> {
             now - Duration::from_secs(3600),
             now + validity,
         );
-        cluster.reload(node, Reload::Certificate(issued.map_err(setup_failed)?));
+        let name = format!("short-lived-{}", cluster.world.elapsed().as_millis());
+        let file = |extension| cluster.path.join(format!("{name}.{extension}"));
+        let saved = issued.and_then(|issued| issued.save(&file("pem"), &file("key")));
+        saved.map_err(setup_failed)?;
+        let edit = Edit {
+            identity: Some(&name),
+            ..Edit::default()
+        };
+        cluster.reconfigure(node, edit);
         Ok(())
     }
 
@@ -321,29 +333,12 @@ impl Operator<'_> {
         if !cluster.has_logs() {
             return Ok(());
         }
-        let group = cluster.pick(&cluster.groups());
-        let name = format!("backup-{}", cluster.world.elapsed().as_millis());
-        let (path, mut options) = (cluster.world.root().join(name), BackupOptions::default());
-        options.bytes_per_second = cluster.pick(&[64 << 10, options.bytes_per_second]);
+        let command = BackupCommand::draw(cluster, cluster.pick(&[0, 1]));
         let began = self.history.now(cluster);
-        let command = async |client: Client| match cluster.shards {
-            Some(_) => client
-                .backup_shards(&path, &options)
-                .await
-                .map(BackupFile::Shards),
-            None => client
-                .group(group)
-                .backup(&path, &options)
-                .await
-                .map(BackupFile::Log),
-        };
+        let command = async |client| command.run(&client, |_| {}).await;
         let file = self.persist("backup", command).await?;
         let during = (began, self.history.now(cluster));
-        self.backup = Some(TakenBackup {
-            group,
-            file,
-            during,
-        });
+        self.backup = Some(TakenBackup { file, during });
         cluster.count_procedure("backup");
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! This is the only part of a run that is generic over the algorithm.
 
 use super::{
-    cluster::{Cluster, Reload},
+    cluster::{Cluster, Signal},
     mistakes,
 };
 use bench::ready_made;
@@ -14,15 +14,19 @@ use consensus_core::{
     service::replicated_log,
     sim::{self, Chance},
 };
+use consensus_node::{
+    Shipped,
+    node::{Reloader, config::Config},
+};
 use futures_util::future::{LocalBoxFuture, select_all};
 use multipaxos::MultiPaxos;
 use net_quic::{
     ClusterDir,
-    backup::Backup,
+    backup::{Backup, GroupsBackup},
     node::{
         Host, Joins, LogProtocol, ReplicaNode, ReplicaSettings, RunningNode, Settings, StartError,
     },
-    recovery::{self, RecoveryError, Survivor},
+    recovery::{self, HostSurvivor, RecoveryError, Survivor},
     simulation::Node,
 };
 use raft::Raft;
@@ -39,6 +43,7 @@ type Starting<'a, T> = LocalBoxFuture<'a, Result<T, StartError>>;
 
 /// Everything that a run needs of an algorithm.
 pub(crate) trait Launcher {
+    fn name(&self) -> &'static str;
     fn contract(&self) -> Contract;
     fn describe(&self) -> String;
     /// Whether the algorithm stays correct under this kind of fault.
@@ -54,6 +59,9 @@ pub(crate) trait Launcher {
     fn restore(&self, backup: &Backup, dir: &Path, at: &[SocketAddr]) -> NewCluster;
     fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError>;
     fn recover(&self, survivor: &Survivor, dir: &Path, at: &[SocketAddr]) -> NewCluster;
+    fn restore_groups(&self, backup: &GroupsBackup, dir: &Path, at: &[SocketAddr]) -> NewCluster;
+    fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError>;
+    fn recover_groups(&self, hosts: &[HostSurvivor], dir: &Path, at: &[SocketAddr]) -> NewCluster;
 }
 
 type NewCluster = Result<ClusterDir, RecoveryError>;
@@ -299,6 +307,8 @@ impl<A: Runnable> Program<A> {
         id: NodeId,
         process: Node,
     ) -> Result<(), Box<dyn Error>> {
+        let file = cluster.config_file(id);
+        let mut reloader = Reloader::new(&file, Config::read(&file)?);
         self.start_wrongly(cluster, id, false).await?;
         let (host, mut replicas) = self.start(cluster, id).await?;
         if let Err(accepted) = self.start_wrongly(cluster, id, true).await {
@@ -306,40 +316,34 @@ impl<A: Runnable> Program<A> {
             let stopped = timeout(Duration::from_secs(10), replicas[0].wait()).await;
             stopped.map_err(|_| accepted)??;
         }
-        let (sender, mut reloads) = mpsc::unbounded_channel();
-        cluster.reloads.borrow_mut().insert(id, sender);
+        let (sender, mut signals) = mpsc::unbounded_channel();
+        cluster.signals.borrow_mut().insert(id, sender);
         let leads = Rc::new(Cell::new(None));
         let reported = Rc::clone(&leads);
         process.report_leadership(move || reported.get());
         let mut polls = interval(Duration::from_millis(100));
         loop {
-            let reload = tokio::select! {
+            let signal = tokio::select! {
                 (stopped, ..) = select_all(replicas.iter_mut().map(|replica| replica.wait())) => {
                     stopped?;
                     return Err("a replica has stopped by itself".into());
                 }
                 () = process.terminated() => break,
-                reload = reloads.recv() => reload,
+                signal = signals.recv() => signal,
                 _ = polls.tick() => None,
             };
-            let first = replicas[0].node();
-            let status = first.status();
+            let status = replicas[0].node().status();
             let epoch = status.log.map_or(Epoch::ZERO, |log| log.epoch);
             leads.set((status.leader == Some(id)).then_some(epoch));
-            match reload {
+            match signal {
                 None => {}
-                Some(Reload::Addresses) => first.set_addresses(cluster.addresses()),
-                Some(Reload::Certificate(identity)) => {
-                    if let Err(error) = first.reload_if_accepted(&identity).await {
-                        tracing::warn!("the new certificate is not used: {error}");
-                    }
+                Some(Signal::Reload) => {
+                    let nodes = replicas.iter().map(|replica| replica.node());
+                    let replicas: Vec<_> = cluster.groups().into_iter().zip(nodes).collect();
+                    reloader.reload::<Shipped, A>(&replicas).await;
+                    cluster.count_procedure("reload");
                 }
-                Some(Reload::PreferredLeader(node)) => {
-                    let prefer =
-                        |replica: &AnyReplica<A>| replica.node().prefer_leaders([(node, 1)].into());
-                    replicas.iter().for_each(prefer);
-                }
-                Some(Reload::RestartGroup(group, after)) => {
+                Some(Signal::RestartGroup(group, after)) => {
                     if let Some(host) = &host {
                         let index = group.0 as usize;
                         replicas.remove(index).shutdown().await?;
@@ -358,6 +362,10 @@ impl<A: Runnable> Program<A> {
 }
 
 impl<A: Runnable> Launcher for Program<A> {
+    fn name(&self) -> &'static str {
+        A::NAME
+    }
+
     fn contract(&self) -> Contract {
         A::CONTRACT
     }
@@ -406,5 +414,17 @@ impl<A: Runnable> Launcher for Program<A> {
 
     fn recover(&self, survivor: &Survivor, dir: &Path, at: &[SocketAddr]) -> NewCluster {
         recovery::recover::<A>(survivor, dir, at)
+    }
+
+    fn restore_groups(&self, backup: &GroupsBackup, dir: &Path, at: &[SocketAddr]) -> NewCluster {
+        recovery::restore_groups::<A>(backup, dir, at)
+    }
+
+    fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError> {
+        HostSurvivor::read::<A>(data)
+    }
+
+    fn recover_groups(&self, hosts: &[HostSurvivor], dir: &Path, at: &[SocketAddr]) -> NewCluster {
+        recovery::recover_groups::<A>(hosts, dir, at)
     }
 }

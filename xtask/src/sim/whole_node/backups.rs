@@ -1,0 +1,129 @@
+//! Takes backups of every kind, as `consensus-node backup` does.
+
+use super::{LIVENESS, clients::History, cluster::Cluster, violation};
+use consensus_core::{
+    Contract, GroupId, Time, Violation,
+    fault::{Fault, Target},
+};
+use futures_util::future::join;
+use net_quic::{
+    Client,
+    backup::{Backup, BackupError, BackupOptions, BackupProgress, GroupsBackup, ShardBackup},
+    explain,
+};
+use std::path::PathBuf;
+use tokio::{sync::mpsc, time::timeout};
+
+pub(super) enum BackupFile {
+    Log(GroupId, Backup),
+    Groups(GroupsBackup),
+    Shards(ShardBackup),
+}
+
+/// A backup, which holds each group's state at some moment while it was taken.
+pub(super) struct TakenBackup {
+    pub(super) file: BackupFile,
+    pub(super) during: (Time, Time),
+}
+
+/// The arguments of a backup command.
+pub(super) struct BackupCommand {
+    path: PathBuf,
+    options: BackupOptions,
+    /// `None` for all groups of the hosts.
+    group: Option<GroupId>,
+    has_shards: bool,
+}
+
+impl BackupCommand {
+    /// `down` members need not list their groups.
+    pub(super) fn draw(cluster: &Cluster, down: usize) -> Self {
+        let name = format!("backup-{}", cluster.world.elapsed().as_millis());
+        let (members, mut options) = (cluster.members(), BackupOptions::default());
+        options.bytes_per_second = cluster.pick(&[64 << 10, options.bytes_per_second]);
+        // The cluster's directory lists the initial members forever.
+        let initial = cluster.initial_members.iter();
+        options.nodes_down_max = down + initial.filter(|node| !members.contains(node)).count();
+        let is_one_group = cluster.hosted.is_none() || cluster.one_in(4);
+        Self {
+            path: cluster.world.root().join(name),
+            options,
+            group: is_one_group.then(|| cluster.pick(&cluster.groups())),
+            has_shards: cluster.shards.is_some(),
+        }
+    }
+
+    pub(super) async fn run(
+        &self,
+        operator: &Client,
+        progress: impl Fn(BackupProgress<'_>) + Send + Sync,
+    ) -> Result<BackupFile, BackupError> {
+        let (path, options) = (&self.path, &self.options);
+        let progress = |step: BackupProgress<'_>| {
+            if let BackupProgress::SourceFailed(..) | BackupProgress::CutLost = step {
+                tracing::warn!("backup: {step}");
+            }
+            progress(step);
+        };
+        match self.group {
+            _ if self.has_shards => {
+                let taken = operator.backup_shards_with_progress(path, options, progress);
+                taken.await.map(BackupFile::Shards)
+            }
+            Some(group) => {
+                let client = operator.group(group);
+                let taken = client.backup_with_progress(path, options, progress).await;
+                taken.map(|backup| BackupFile::Log(group, backup))
+            }
+            None => {
+                let taken = operator.backup_groups_with_progress(path, options, progress);
+                taken.await.map(BackupFile::Groups)
+            }
+        }
+    }
+}
+
+/// Sometimes takes a backup of a healthy cluster, and kills the node that it copies from. That node
+/// stays down, and the command is not repeated, so it has to continue from another node.
+pub(super) async fn take_while_the_source_dies(
+    cluster: &Cluster,
+    history: &History,
+) -> Result<Option<TakenBackup>, Violation> {
+    const PROPERTY: &str = "backup_survives_source";
+    let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
+    if !is_log || !cluster.may_lose_one() || !cluster.one_in(3) {
+        return Ok(None);
+    }
+    let (command, operator) = (BackupCommand::draw(cluster, 0), cluster.operator()?);
+    let (sender, mut sources) = mpsc::unbounded_channel();
+    let dies_early = cluster.one_in(2);
+    let report = move |step: BackupProgress<'_>| match step {
+        BackupProgress::Preparing(node) if dies_early => drop(sender.send(node)),
+        BackupProgress::Copying { node, .. } => drop(sender.send(node)),
+        _ => {}
+    };
+    let kill = async {
+        let source = sources.recv().await?;
+        let machine = cluster.config(source).machine;
+        cluster
+            .world
+            .record_fault(&Fault::Kill(Target::Node(machine)));
+        cluster.world.crash(machine).await;
+        Some(machine)
+    };
+    let began = history.now(cluster);
+    let (taken, killed) = join(timeout(LIVENESS, command.run(&operator, report)), kill).await;
+    let stuck = |_| {
+        violation(
+            PROPERTY,
+            format!("no backup in {LIVENESS:?} without its source"),
+        )
+    };
+    let file = taken.map_err(stuck)?;
+    let file = file.map_err(|error| violation(PROPERTY, explain(&error)))?;
+    let machine = killed.ok_or_else(|| violation(PROPERTY, "the backup reports no source"))?;
+    cluster.world.start(machine);
+    cluster.count_check(PROPERTY, 1);
+    let during = (began, history.now(cluster));
+    Ok(Some(TakenBackup { file, during }))
+}

@@ -1,0 +1,74 @@
+//! The configuration files of a simulated cluster, which the production rejoin and reload read.
+
+use super::cluster::{Cluster, Signal};
+use consensus_core::NodeId;
+use net_quic::node::Joins;
+use std::{fmt::Write as _, fs, path::PathBuf};
+
+/// Settings that take effect at a reload, with the values to try.
+const RELOADABLE: [(&str, &[&str]); 5] = [
+    ("calls_open", &["4", "64"]),
+    ("commit_delay", &["\"1ms\"", "\"20ms\""]),
+    ("checksum_interval", &["\"300ms\"", "\"2s\""]),
+    ("log_memory", &["\"1MiB\""]),
+    ("snapshot_bytes", &["512", "16384"]),
+];
+
+/// An operator's changes to a node's file. The next change reverts them.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Edit<'a> {
+    pub(super) preferred_leader: Option<NodeId>,
+    /// The name of another certificate and key, without the extension.
+    pub(super) identity: Option<&'a str>,
+}
+
+impl Cluster {
+    pub(super) fn config_file(&self, node: NodeId) -> PathBuf {
+        self.path.join(format!("node-{node}.toml"))
+    }
+
+    /// Writes the file of `node` with the current addresses.
+    pub(super) fn write_config(&self, node: NodeId) {
+        self.write_edited(node, Edit::default(), "");
+    }
+
+    /// Edits the file of `node`, changes some other settings too, and has the node reload it.
+    pub(super) fn reconfigure(&self, node: NodeId, edit: Edit<'_>) {
+        let mut lines = String::new();
+        for (key, values) in RELOADABLE {
+            if self.one_in(3) {
+                let _ = writeln!(lines, "{key} = {}", self.pick(values));
+            }
+        }
+        self.write_edited(node, edit, &lines);
+        self.signal(node, Signal::Reload);
+    }
+
+    fn write_edited(&self, node: NodeId, edit: Edit<'_>, lines: &str) {
+        let (config, own) = (self.config(node), format!("node-{node}"));
+        let joins = match config.joins {
+            Joins::Founds => "\"founds\"".to_owned(),
+            Joins::Again(index) => format!("{{ again = {index} }}"),
+            _ => "\"new\"".to_owned(),
+        };
+        let leaders = Vec::from_iter(edit.preferred_leader.map(|leader| leader.0));
+        let identity = edit.identity.unwrap_or(&own);
+        let mut text = format!(
+            "{lines}algorithm = \"{}\"\ngroups = {}\nnode = {node}\nlisten = \"{}\"\n\
+             data = \"data-{node}\"\njoins = {joins}\npreferred_leaders = {leaders:?}\n\
+             [identity]\ncertificate = \"{identity}.pem\"\nkey = \"{identity}.key\"\n\
+             authority = \"ca.pem\"\n",
+            self.launcher.name(),
+            self.groups().len(),
+            config.address
+        );
+        // Members that joined later are listed too, as they are at every start. A reload logs that
+        // as a change of the initial members, but applies the addresses.
+        for (peer, address) in self.addresses() {
+            if peer != node || self.initial_members.contains(&node) {
+                let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
+            }
+        }
+        fs::write(self.config_file(node), text).expect("the run's directory is writable");
+    }
+}
