@@ -12,7 +12,7 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
-use core::ops::RangeInclusive;
+use core::ops::{Index, RangeInclusive};
 
 /// Which unsynced records survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,10 +39,10 @@ pub(crate) struct File {
     pub(crate) chunks: Vec<Bytes>,
 }
 
+/// The positions, faults and snapshots of a disk. Its [`Records`] are stored separately, because
+/// their type depends on the algorithm.
 #[derive(Clone, Debug)]
-pub(crate) struct Disk<R> {
-    /// From `first` to `last`.
-    records: VecDeque<R>,
+pub(crate) struct Disk {
     first: u64,
     last: u64,
     /// The last durable record. Invariant: first − 1 ≤ synced ≤ asked ≤ last.
@@ -67,10 +67,9 @@ pub(crate) struct Disk<R> {
     pub(crate) damage: Option<FaultKind>,
 }
 
-impl<R> Disk<R> {
+impl Disk {
     pub(crate) fn new() -> Self {
         Self {
-            records: VecDeque::new(),
             first: 1,
             last: 0,
             synced: 0,
@@ -103,9 +102,8 @@ impl<R> Disk<R> {
         };
     }
 
-    /// Writes the beginning of a restored log.
-    pub(crate) fn seed(&mut self, records: Vec<R>, snapshot: File) {
-        records.into_iter().for_each(|record| self.append(record));
+    /// Makes the records of a restored log durable, and stores its snapshot.
+    pub(crate) fn seed(&mut self, snapshot: File) {
         self.cover(self.last());
         self.keep_file(snapshot);
     }
@@ -128,12 +126,13 @@ impl<R> Disk<R> {
     }
 
     pub(crate) fn retained(&self) -> usize {
-        self.records.len()
+        (self.last + 1 - self.first) as usize
     }
 
-    pub(crate) fn append(&mut self, record: R) {
-        self.records.push_back(record);
+    /// Returns the LSN of the new record.
+    pub(crate) fn append(&mut self) -> Lsn {
         self.last += 1;
+        self.last()
     }
 
     pub(crate) fn force(&mut self, upto: Lsn) {
@@ -179,12 +178,12 @@ impl<R> Disk<R> {
     }
 
     /// The oldest durable record that the invariants have not seen.
-    pub(crate) fn unreported(&mut self) -> Option<&R> {
+    pub(crate) fn unreported(&mut self) -> Option<Lsn> {
         if self.reported >= self.synced {
             return None;
         }
         self.reported = (self.reported + 1).max(self.first);
-        self.records.get((self.reported - self.first) as usize)
+        (self.reported <= self.last).then_some(Lsn(self.reported))
     }
 
     /// Deletes whole segments, of `segment` records each, that precede `before`.
@@ -192,7 +191,6 @@ impl<R> Disk<R> {
         // Never beyond what is synced: a release waits in the gate until then.
         let before = before.0.min(self.synced + 1);
         while self.first + segment <= before {
-            self.records.drain(..segment as usize);
             self.first += segment;
         }
     }
@@ -233,7 +231,7 @@ impl<R> Disk<R> {
             Keep::Torn(kept) => kept.min(pending),
         };
         let lost = pending - kept;
-        self.records.truncate(self.records.len() - lost as usize);
+
         self.last -= lost;
         // A restart syncs all recovered records before anything depends on them.
         self.synced = self.last;
@@ -245,9 +243,50 @@ impl<R> Disk<R> {
     }
 
     /// The records in `range` that are durable and have not been deleted.
-    pub(crate) fn readable(&self, range: RangeInclusive<Lsn>) -> impl Iterator<Item = &R> + '_ {
-        let lsns = range.start().0.max(self.first)..=range.end().0.min(self.synced);
-        lsns.map(|lsn| &self.records[(lsn - self.first) as usize])
+    pub(crate) fn readable(&self, range: RangeInclusive<Lsn>) -> impl Iterator<Item = Lsn> + use<> {
+        (range.start().0.max(self.first)..=range.end().0.min(self.synced)).map(Lsn)
+    }
+}
+
+/// The records on a [`Disk`].
+pub(crate) struct Records<R> {
+    /// The LSN of the oldest record.
+    first: u64,
+    records: VecDeque<R>,
+}
+
+impl<R> Index<Lsn> for Records<R> {
+    type Output = R;
+
+    fn index(&self, lsn: Lsn) -> &R {
+        &self.records[(lsn.0 - self.first) as usize]
+    }
+}
+
+impl<R> Records<R> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            first: 1,
+            records: VecDeque::new(),
+        }
+    }
+
+    /// Stores the record that the disk has just appended.
+    pub(crate) fn push(&mut self, record: R) {
+        self.records.push_back(record);
+    }
+
+    /// Drops the records that `disk` has released, lost or erased.
+    pub(crate) fn trim(&mut self, disk: &Disk) {
+        let released = disk.first.saturating_sub(self.first) as usize;
+        self.records.drain(..released.min(self.records.len()));
+        self.records.truncate(disk.retained());
+        self.first = disk.first;
+        assert_eq!(
+            self.records.len(),
+            disk.retained(),
+            "a record was not stored"
+        );
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Lsn, &R)> + '_ {
@@ -263,21 +302,25 @@ impl<R> Disk<R> {
 mod tests {
     use super::*;
 
-    fn disk(written: u64, synced: u64) -> Disk<u64> {
+    fn disk(written: u64, synced: u64) -> Disk {
         let mut disk = Disk::new();
         for record in 1..=written {
             if record == synced + 1 {
                 let upto = disk.start_sync();
                 disk.end_sync(upto);
             }
-            disk.append(record);
+            disk.append();
         }
         disk
     }
 
-    fn found(disk: &Disk<u64>) -> Vec<u64> {
-        assert!(disk.iter().all(|(lsn, record)| lsn.0 == *record));
-        disk.iter().map(|(_, record)| *record).collect()
+    /// The records that are left of `written`, each of which holds its LSN.
+    fn found(disk: &Disk, written: u64) -> Vec<u64> {
+        let mut records = Records::new();
+        (1..=written).for_each(|record| records.push(record));
+        records.trim(disk);
+        assert!(records.iter().all(|(lsn, record)| lsn.0 == *record));
+        records.iter().map(|(lsn, _)| records[lsn]).collect()
     }
 
     #[test]
@@ -291,7 +334,7 @@ mod tests {
             let mut disk = disk(5, 3);
             assert_eq!(disk.pending(), 2);
             disk.crash(keep);
-            assert_eq!(found(&disk), (1..=left).collect::<Vec<_>>());
+            assert_eq!(found(&disk, 5), (1..=left).collect::<Vec<_>>());
             assert_eq!((disk.last(), disk.pending()), (Lsn(left), 0));
         }
     }
@@ -303,16 +346,19 @@ mod tests {
         assert_eq!(disk.first(), Lsn(5));
         disk.release(Lsn(10), 1);
         assert_eq!(disk.first(), Lsn(8));
+        assert_eq!(found(&disk, 10), [8, 9, 10]);
+        disk.erase(false);
+        assert_eq!(found(&disk, 10), []);
     }
 
     #[test]
     fn the_next_sync_covers_all_that_came_while_one_was_running() {
-        let mut disk: Disk<u64> = Disk::new();
-        disk.append(1);
+        let mut disk = Disk::new();
+        disk.append();
         disk.force(Lsn(1));
         let first = disk.start_sync();
-        disk.append(2);
-        disk.append(3);
+        disk.append();
+        disk.append();
         disk.force(Lsn(3));
         assert!(disk.needs_sync());
         assert!(disk.end_sync(first));

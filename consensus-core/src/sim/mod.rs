@@ -24,6 +24,7 @@ mod phases;
 mod process;
 mod run;
 pub mod scenario;
+mod subject;
 mod svg;
 mod trace;
 mod transfers;

@@ -5,11 +5,12 @@ use super::{
     groups::run_hosts,
     operator::{Duties, NodeKind, Operated, Operator},
     phases::Clients,
-    run::{Application, Outcome, Settings, run_application},
+    run::{Outcome, Settings, run_subject},
+    subject::{Subject, Typed, WorldPlan},
     workload::Workload,
-    world::{BootstrapDisks, DriverBug, Identities, World, purpose},
+    world::{AnyWorld, BootstrapDisks, DriverBug, Identities, purpose},
 };
-use crate::{Algorithm, Contract, Members, fault::FaultKind};
+use crate::{Algorithm, Contract, fault::FaultKind};
 use alloc::{boxed::Box, string::String, vec::Vec};
 use core::{fmt, time::Duration};
 
@@ -67,14 +68,16 @@ pub fn run_with_operator<A: Algorithm>(
     settings: &Settings,
     run: OperatorRun<'_, A>,
 ) -> (Outcome, Operated) {
-    let application = Application {
-        workload: run.workload,
-        serves: None,
-        prepare: None,
-        operation: Some(Operation::mixed(settings, run.prepare, run.planted)),
-    };
-    let (adjust, settings) = (run.adjust.unwrap_or(&|_| {}), &shortened(settings));
-    run_application::<A>(seed, settings, adjust, application, None)
+    let mut subject = Typed::<A>::new(run.adjust.unwrap_or(&|_| {}));
+    subject.plant = run.prepare;
+    let operation = Operation::mixed(settings, run.planted);
+    run_subject(
+        seed,
+        &shortened(settings),
+        &mut subject,
+        run.workload,
+        Some(&operation),
+    )
 }
 
 /// As [`run_with_operator`] for the hosts of [`run_groups`](super::run_groups). Each group has its
@@ -87,9 +90,16 @@ pub fn run_groups_with_operator<A: Algorithm>(
     groups: u16,
     run: OperatorRun<'_, A>,
 ) -> (Outcome, Operated) {
-    let operation = Operation::mixed(settings, run.prepare, run.planted);
-    let (adjust, settings) = (run.adjust.unwrap_or(&|_| {}), &shortened(settings));
-    run_hosts::<A>((seed, settings), groups, adjust, None, Some(operation))
+    let mut subject = Typed::<A>::new(run.adjust.unwrap_or(&|_| {}));
+    subject.plant = run.prepare;
+    let operation = Operation::mixed(settings, run.planted);
+    run_hosts(
+        seed,
+        &shortened(settings),
+        groups,
+        &mut subject,
+        Some(&operation),
+    )
 }
 
 /// The operator keeps nodes down, so a seed with many faults may serve few clients. Its safety phase
@@ -112,13 +122,15 @@ pub fn run_operated<A: Algorithm>(
     adjust: &dyn Fn(&mut A::Options),
     prepare: Option<fn(&mut A)>,
 ) -> (Outcome, Operated) {
-    let application = Application {
-        workload: None,
-        serves: None,
-        prepare,
-        operation: Some(Operation::only(true, false)),
-    };
-    run_application::<A>(seed, settings, adjust, application, None)
+    let mut subject = Typed::<A>::new(adjust);
+    subject.prepare = prepare;
+    run_subject(
+        seed,
+        settings,
+        &mut subject,
+        None,
+        Some(&Operation::only(true, false)),
+    )
 }
 
 /// Like [`run_with`](super::run_with), with an operator who only [readmits](Algorithm::READMITS)
@@ -132,24 +144,25 @@ pub fn run_readmitted<A: Algorithm>(
     prepare: Option<fn(&mut A)>,
     workload: Option<Box<dyn Workload>>,
 ) -> (Outcome, Operated) {
-    let application = Application {
+    let mut subject = Typed::<A>::new(adjust);
+    subject.prepare = prepare;
+    run_subject(
+        seed,
+        settings,
+        &mut subject,
         workload,
-        serves: None,
-        prepare,
-        operation: Some(Operation::only(false, true)),
-    };
-    run_application::<A>(seed, settings, adjust, application, None)
+        Some(&Operation::only(false, true)),
+    )
 }
 
 /// The operator's part of a run's configuration.
-pub(super) struct Operation<A> {
+pub(super) struct Operation {
     duties: Duties,
-    prepare: Option<fn(&mut A)>,
     planted: Option<DriverBug>,
 }
 
-impl<A: Algorithm> Operation<A> {
-    fn mixed(settings: &Settings, prepare: Option<fn(&mut A)>, planted: Option<DriverBug>) -> Self {
+impl Operation {
+    fn mixed(settings: &Settings, planted: Option<DriverBug>) -> Self {
         Self {
             duties: Duties {
                 changes_members: true,
@@ -157,7 +170,6 @@ impl<A: Algorithm> Operation<A> {
                 holds_nodes: settings.faults.contains(&FaultKind::Kill),
                 mixes: true,
             },
-            prepare,
             planted,
         }
     }
@@ -170,7 +182,6 @@ impl<A: Algorithm> Operation<A> {
                 holds_nodes: false,
                 mixes: false,
             },
-            prepare: None,
             planted: None,
         }
     }
@@ -180,6 +191,7 @@ impl<A: Algorithm> Operation<A> {
         &self,
         seed: u64,
         settings: &Settings,
+        contract: Contract,
         usual: usize,
     ) -> (usize, usize) {
         let mut chance = Chance::new(seed, purpose::OPERATED_NODES);
@@ -188,7 +200,7 @@ impl<A: Algorithm> Operation<A> {
             None if self.duties.mixes => drawn,
             _ => usual,
         };
-        let may_grow = self.duties.changes_members && A::CONTRACT == Contract::ReplicatedLog;
+        let may_grow = self.duties.changes_members && contract == Contract::ReplicatedLog;
         let spare = match may_grow {
             true => chance.within(2..=5) as usize,
             false => 0,
@@ -202,27 +214,21 @@ impl<A: Algorithm> Operation<A> {
         (self.duties.mixes && chance.one_in(1, 3)).then(|| chance.below(4) as u8)
     }
 
-    /// Gives the nodes of `world` their disks and options. Returns their operator.
+    /// Creates a world whose nodes have disk IDs, and possibly different options, and its operator.
     ///
     /// # Errors
     /// If a node's options are invalid for the initial members.
-    pub(super) fn set_up(
+    pub(super) fn set_up<'a>(
         &self,
-        seed: u64,
-        world: &mut World<A>,
-        adjust: &dyn Fn(&mut A::Options),
-    ) -> Result<Operator, String> {
+        subject: &mut dyn Subject<'a>,
+        plan: WorldPlan<'_>,
+    ) -> Result<(Box<dyn AnyWorld + 'a>, Operator), String> {
+        let (seed, founders) = (plan.seed, plan.founders);
         let mut chance = Chance::new(seed, purpose::OPERATED_WORLD);
-        let founders: Members = world.founders.clone();
-        if self.duties.mixes {
-            let draw = |_| A::draw_for_node(&world.options, &mut |range| chance.within(range));
-            let mut options: Vec<_> = (0..world.nodes.len()).map(draw).collect();
-            options.iter_mut().for_each(adjust);
-            world.set_node_options(options)?;
-        }
+        let mut world = subject.world(plan, self.duties.mixes.then_some(&mut chance))?;
         let bootstrap = match chance.below(3) {
             // Without rosters, a node cannot tell its peers that its disk is blank.
-            _ if !A::HAS_ROSTERS => BootstrapDisks::Recorded,
+            _ if !world.has_rosters => BootstrapDisks::Recorded,
             0 => BootstrapDisks::Recorded,
             1 => BootstrapDisks::Learned,
             _ => BootstrapDisks::Unknown,
@@ -235,8 +241,8 @@ impl<A: Algorithm> Operation<A> {
             .collect();
         identities.bootstrap(&is_initial);
         world.identities = Some(identities);
-        world.plant = self.prepare;
-        let kind = match A::CONTRACT {
+
+        let kind = match world.contract {
             _ if world.shares_machines => NodeKind::Host,
             Contract::ReplicatedLog => NodeKind::Single,
             _ => NodeKind::Shards,
@@ -244,7 +250,7 @@ impl<A: Algorithm> Operation<A> {
         for (node, is_initial) in world.nodes.iter_mut().zip(is_initial) {
             node.is_held = !is_initial && kind == NodeKind::Single;
         }
-        Ok(Operator::draw(seed, kind, self.duties))
+        Ok((world, Operator::draw(seed, kind, self.duties)))
     }
 
     /// Slows the clients down, so that their operations last for a long history of changes.

@@ -11,10 +11,10 @@ use super::{
     operator::Operator,
     run::Settings,
     workload::{Workload, permanent_rejection},
-    world::{Step, World, purpose},
+    world::{AnyWorld, Step, purpose},
 };
 use crate::{
-    Algorithm, Contract, Index, Violation,
+    Contract, Index, Violation,
     service::{Answer, CallId, Refusal},
 };
 use alloc::{boxed::Box, format, string::String, vec::Vec};
@@ -81,8 +81,8 @@ struct Received {
     overtaken_by: Option<CallId>,
 }
 
-pub(crate) struct Phases<A: Algorithm> {
-    pub(crate) world: World<A>,
+pub(crate) struct Phases<'a> {
+    pub(crate) world: Box<dyn AnyWorld + 'a>,
     pub(crate) faults: Faults,
     /// Active in the safety phase.
     pub(super) operator: Option<Operator>,
@@ -121,14 +121,15 @@ pub(crate) struct Phases<A: Algorithm> {
     calls: u32,
 }
 
-impl<A: Algorithm> Phases<A> {
+impl<'a> Phases<'a> {
     pub(crate) fn new(
-        world: World<A>,
+        world: Box<dyn AnyWorld + 'a>,
         faults: Faults,
         workload: Box<dyn Workload>,
         behaviour: Clients,
         needed: usize,
     ) -> Self {
+        let needs_session = world.contract == Contract::ReplicatedLog;
         Self {
             world,
             faults,
@@ -136,7 +137,7 @@ impl<A: Algorithm> Phases<A> {
             workload,
             clients: (0..behaviour.count)
                 .map(|_| Client {
-                    opened: A::CONTRACT != Contract::ReplicatedLog,
+                    opened: !needs_session,
                     ..Client::default()
                 })
                 .collect(),
@@ -185,7 +186,8 @@ impl<A: Algorithm> Phases<A> {
     /// Starts nodes, faults and clients.
     pub(super) fn begin(&mut self, seed: u64, settings: &Settings) -> Result<(), Violation> {
         self.chance = Chance::new(seed, purpose::WORKLOAD);
-        self.has_sessions = A::CONTRACT == Contract::ReplicatedLog && self.workload.may_repeat();
+        self.has_sessions =
+            self.world.contract == Contract::ReplicatedLog && self.workload.may_repeat();
         let mut repeating = Chance::new(seed, purpose::REPEAT);
         if self.has_sessions && repeating.one_in(1, 2) {
             self.repeating = Some(repeating);
@@ -194,7 +196,7 @@ impl<A: Algorithm> Phases<A> {
         for place in 0..self.world.nodes.len() {
             self.world.start(place)?;
         }
-        self.faults.begin(&mut self.world);
+        self.faults.begin(&mut *self.world);
         self.operate_later();
         for client in 0..self.clients.len() {
             self.clients[client].place = self.chance.below(self.world.nodes.len() as u64) as usize;
@@ -242,8 +244,8 @@ impl<A: Algorithm> Phases<A> {
     }
 
     fn deadline(&mut self, after: Duration, which: u32) {
-        self.world
-            .call_at(self.world.now() + after, Callback::Deadline(which).word());
+        let at = self.world.now() + after;
+        self.world.call_at(at, Callback::Deadline(which).word());
     }
 
     fn until(&mut self, phase: Phase) -> Result<(), Violation> {
@@ -267,13 +269,13 @@ impl<A: Algorithm> Phases<A> {
     /// Lets faults and clients react to what the nodes have done.
     pub(super) fn react(&mut self) -> Result<(), Violation> {
         while let Some((place, kind)) = self.world.stopped.pop() {
-            self.faults.stopped(&mut self.world, place, kind);
+            self.faults.stopped(&mut *self.world, place, kind);
         }
         while let Some(place) = self.world.trapped.pop() {
-            self.faults.trapped(&mut self.world, place)?;
+            self.faults.trapped(&mut *self.world, place)?;
         }
         while let Some(place) = self.world.shortened.pop() {
-            self.faults.shortened(&mut self.world, place)?;
+            self.faults.shortened(&mut *self.world, place)?;
         }
         while let Some(place) = self
             .world
@@ -281,15 +283,15 @@ impl<A: Algorithm> Phases<A> {
             .as_mut()
             .and_then(|it| it.replaying.pop())
         {
-            self.faults.replays(&mut self.world, place);
+            self.faults.replays(&mut *self.world, place);
         }
         self.answers()
     }
 
     fn called(&mut self, callback: Callback) -> Result<(), Violation> {
         match callback {
-            Callback::Inject(source) => self.faults.inject(&mut self.world, source),
-            Callback::End(ending) => self.faults.ended(&mut self.world, ending),
+            Callback::Inject(source) => self.faults.inject(&mut *self.world, source),
+            Callback::End(ending) => self.faults.ended(&mut *self.world, ending),
             Callback::Client(client) => self.ask(client as usize),
             Callback::Timeout(client, call) => self.timeout(client as usize, call),
             Callback::Operator => self.operate(),
@@ -338,7 +340,7 @@ impl<A: Algorithm> Phases<A> {
             super::trace::What::Note(format!("liveness: {} are healed", names.join(" ")))
         });
         self.core = core;
-        self.faults.freeze(&mut self.world, &self.core)?;
+        self.faults.freeze(&mut *self.world, &self.core)?;
         for client in 0..self.clients.len() {
             self.clients[client].place = self.somewhere();
             if self.clients[client].call.is_none() {

@@ -7,14 +7,6 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 
-/// The service of one process.
-pub(crate) enum Serving<A: Algorithm> {
-    /// The algorithm's own service.
-    Usual(A::Service),
-    /// A service given by a test.
-    Other(Box<dyn Service<A>>),
-}
-
 /// Makes a node's service each time that the node starts.
 pub(crate) type Serves<A> = Box<dyn Fn(NodeId) -> Box<dyn Service<A>>>;
 
@@ -23,7 +15,8 @@ pub(crate) struct Process<A: Algorithm> {
     pub(crate) protocol: A,
     pub(crate) stepper: Stepper<A>,
     pub(crate) timers: Timers<A::Timer>,
-    service: Serving<A>,
+    /// `None` if a test's service takes the place of the algorithm's own.
+    pub(crate) service: Option<A::Service>,
     pub(crate) outbox: Outbox<A>,
     pub(crate) inbox: Vec<Input<A>>,
     /// The newest durable record. A later one replaces it, as [`Input::Durable`] allows.
@@ -31,7 +24,7 @@ pub(crate) struct Process<A: Algorithm> {
 }
 
 impl<A: Algorithm> Process<A> {
-    pub(crate) fn new(protocol: A, service: Serving<A>, last: Lsn) -> Self {
+    pub(crate) fn new(protocol: A, service: Option<A::Service>, last: Lsn) -> Self {
         Self {
             protocol,
             stepper: Stepper::new(last),
@@ -43,43 +36,8 @@ impl<A: Algorithm> Process<A> {
         }
     }
 
-    /// The service, and its outbox.
-    #[inline]
-    pub(crate) fn service(&mut self) -> (&mut (dyn Service<A> + '_), &mut Outbox<A>) {
-        let service: &mut dyn Service<A> = match &mut self.service {
-            Serving::Usual(service) => service,
-            Serving::Other(service) => &mut **service,
-        };
-        (service, &mut self.outbox)
-    }
-
-    fn next_wake(&self) -> Option<Time> {
-        match &self.service {
-            Serving::Usual(service) => service.next_wake(),
-            Serving::Other(service) => service.next_wake(),
-        }
-    }
-
-    /// Wakes the service if it is due. Returns whether it was.
-    pub(crate) fn wake(&mut self, now: Time) -> bool {
-        let due = self.next_wake().is_some_and(|wake| wake <= now);
-        if due {
-            let (service, outbox) = self.service();
-            service.wake(now, outbox);
-        }
-        due
-    }
-
     pub(crate) fn has_work(&self) -> bool {
         self.durable.is_some() || !self.inbox.is_empty()
-    }
-
-    /// The next time, on the node's clock, at which a timer expires or the service is due.
-    pub(crate) fn next(&self) -> Option<Time> {
-        match (self.timers.next(), self.next_wake()) {
-            (Some(a), Some(b)) => Some(a.min(b)),
-            (a, b) => a.or(b),
-        }
     }
 
     /// Runs one batch. The caller handles its records and events.
@@ -192,13 +150,14 @@ impl Clock {
     }
 }
 
-pub(crate) struct Node<A: Algorithm> {
+/// A machine. The state of its process is a [`Process`].
+pub(crate) struct Node {
     pub(crate) id: NodeId,
-    /// None: the node is down.
-    pub(crate) process: Option<Process<A>>,
+    /// Whether it has a process, which may be paused.
+    pub(crate) is_up: bool,
     /// The current or last incarnation.
     pub(crate) boot: Boot,
-    pub(crate) disk: Disk<A::Record>,
+    pub(crate) disk: Disk,
     /// An operator keeps the node down.
     pub(crate) is_held: bool,
     pub(crate) clock: Clock,
@@ -221,11 +180,11 @@ pub(crate) struct Node<A: Algorithm> {
     pub(crate) syncs: u64,
 }
 
-impl<A: Algorithm> Node<A> {
+impl Node {
     pub(crate) fn new(id: NodeId) -> Self {
         Self {
             id,
-            process: None,
+            is_up: false,
             boot: Boot(0),
             disk: Disk::new(),
             is_held: false,
@@ -242,7 +201,7 @@ impl<A: Algorithm> Node<A> {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.process.is_some() && self.paused == 0
+        self.is_up && self.paused == 0
     }
 }
 

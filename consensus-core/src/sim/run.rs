@@ -6,20 +6,20 @@ use super::{
     faults::{Faults, KINDS},
     network::NetworkConfig,
     operated::Operation,
-    operator::Operated,
+    operator::{Operated, Operator},
     phases::{Clients, Phases},
-    process::Serves,
+    subject::{Subject, Typed, WorldPlan},
     trace::TraceEvent,
     transfers::Transfers,
     workload::{KeyValue, Workload},
-    world::{Watch, World, WorldConfig, purpose},
+    world::{AnyWorld, Watch, WorldConfig, purpose},
 };
 use crate::{
-    Algorithm, Contract, Invariants, Members, NodeId, QuorumError, Violation,
+    Algorithm, Contract, Members, NodeId, QuorumError, Violation,
     fault::{FaultKind, Rate},
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, string::String, vec::Vec};
-use core::{any::Any, fmt::Debug, time::Duration};
+use core::{any::Any, time::Duration};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const MILLI: u64 = 1_000_000;
@@ -116,13 +116,9 @@ pub fn run_watched<A: Algorithm>(
     workload: Option<Box<dyn Workload>>,
     watch: Option<Watch<A>>,
 ) -> Outcome {
-    let application = Application {
-        workload,
-        serves: None,
-        prepare: None,
-        operation: None,
-    };
-    run_application::<A>(seed, settings, adjust, application, watch).0
+    let mut subject = Typed::new(adjust);
+    subject.watch = watch;
+    run_subject(seed, settings, &mut subject, workload, None).0
 }
 
 /// Like [`run_watched`], on hosts that meet the requirements of [`Protocol::may_rest`]. `prepare`
@@ -138,36 +134,24 @@ pub fn run_hosted<A: Algorithm>(
     workload: Option<Box<dyn Workload>>,
     watch: Option<Watch<A>>,
 ) -> Outcome {
-    let application = Application {
-        workload,
-        serves: None,
-        prepare: Some(prepare),
-        operation: None,
-    };
-    run_application::<A>(seed, settings, adjust, application, watch).0
+    let mut subject = Typed::new(adjust);
+    (subject.prepare, subject.watch) = (Some(prepare), watch);
+    run_subject(seed, settings, &mut subject, workload, None).0
 }
 
-/// Overrides of a run's workload, service and host.
-pub(super) struct Application<A: Algorithm> {
-    pub(super) workload: Option<Box<dyn Workload>>,
-    pub(super) serves: Option<Serves<A>>,
-    /// If set, hosts send liveness probes, and each protocol is passed to this function.
-    pub(super) prepare: Option<fn(&mut A)>,
-    /// If set, the run has an operator.
-    pub(super) operation: Option<Operation<A>>,
-}
-
-pub(super) fn run_application<A: Algorithm>(
+/// Runs one seed. With `operation`, the run has an operator.
+pub(super) fn run_subject(
     seed: u64,
     settings: &Settings,
-    adjust: &dyn Fn(&mut A::Options),
-    application: Application<A>,
-    watch: Option<Watch<A>>,
+    subject: &mut dyn Subject<'_>,
+    workload: Option<Box<dyn Workload>>,
+    operation: Option<&Operation>,
 ) -> (Outcome, Operated) {
-    let mut shape = Chance::new(seed, purpose::SHAPE);
-    let operation = application.operation.as_ref();
+    let (mut shape, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
     let usual = draw_nodes(&mut shape, settings);
-    let (count, all) = operation.map_or((usual, usual), |it| it.draw_nodes(seed, settings, usual));
+    let (count, all) = operation.map_or((usual, usual), |it| {
+        it.draw_nodes(seed, settings, contract, usual)
+    });
     let world_config = draw_world(&mut shape);
     let mut outcome = Outcome {
         seed,
@@ -178,53 +162,50 @@ pub(super) fn run_application<A: Algorithm>(
         Ok(both) => both,
         Err(e) => return refuse(outcome, &e),
     };
-    let mut options = draw_options::<A>(seed, &founders);
-    adjust(&mut options);
-    let needed = match application.workload {
+    let drawn = subject.draw(seed, &founders);
+    let needed = match workload {
         // Only the operator knows which disks the group can afford to lose.
         _ if operation.is_some() => all,
         // Transfers concern all nodes, and in the end each has to report its accounts.
-        None if A::CONTRACT == Contract::AtomicCommit => count,
-        _ => A::needed(&options, &founders),
+        None if contract == Contract::AtomicCommit => count,
+        _ => subject.needed(&founders),
     };
     let budget = all.saturating_sub(needed);
-    let outside = A::outside(&options);
+    let outside = drawn.outside;
     let mut faults = draw_faults(seed, settings, outside, budget);
-    faults.prolong(outside, A::harmful_after(&options));
-    outcome.drawn = describe(&options, &world_config, &faults);
-    let workload = application.workload.unwrap_or_else(|| match A::CONTRACT {
+    faults.prolong(outside, drawn.harmful_after);
+    outcome.drawn = describe(&drawn.options, &world_config, &faults);
+    let workload = workload.unwrap_or_else(|| match contract {
         Contract::Register | Contract::ReplicatedLog => Box::new(KeyValue::draw(&mut shape)),
         Contract::AtomicCommit => {
             let nodes: Vec<NodeId> = members.iter().collect();
             Box::new(Transfers::draw(&nodes, &mut shape))
         }
     });
-    let mut world = match World::<A>::founded_by(&founders, (seed, members), options, world_config)
-    {
-        Ok(world) => world,
+    let has_test_service = subject.has_test_service();
+    let plan = WorldPlan {
+        seed,
+        founders: &founders,
+        members,
+        config: world_config,
+        group: None,
+    };
+    let (mut world, operator) = match set_up(subject, plan, operation) {
+        Ok(both) => both,
         Err(e) => return refuse(outcome, &e),
     };
     world.loses = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
     world.trace = settings.trace.then(Vec::new);
-    world.watch = watch;
-    world.serves = application.serves;
     // A crash at a point that the state machine under test marks counts as a kill.
-    if world.serves.is_some() && faults.is_on(FaultKind::Kill) {
+    if has_test_service && faults.is_on(FaultKind::Kill) {
         world.crashes = Some(Chance::new(seed, purpose::CRASH));
     }
-    if let Some(prepare) = application.prepare {
-        world.host(prepare);
-    }
-    let (mut clients, mut operator) = (draw_clients(&mut shape), None);
+    let mut clients = draw_clients(&mut shape);
     if let Some(operation) = operation {
-        operator = match operation.set_up(seed, &mut world, adjust) {
-            Ok(operator) => Some(operator),
-            Err(e) => return refuse(outcome, &e),
-        };
         operation.pace(seed, &mut clients);
-        world.quiesce_after = A::timeouts(&world.options).and(operation.draw_quiescence(seed));
-        if world.quiesce_after.is_some() {
-            world.host(|_| {});
+        if let (Some(timeouts), Some(after)) = (&drawn.timeouts, operation.draw_quiescence(seed)) {
+            world.quiesce_after = Some(after);
+            world.start_probes(timeouts);
         }
     }
     let mut run = Phases::new(world, faults, workload, clients, needed);
@@ -238,17 +219,30 @@ pub(super) fn run_application<A: Algorithm>(
         Ok(Err(violation)) => Some(violation),
         Err(panic) => Some(violation_of(panic)),
     };
-    run.faults.collect(&run.world);
+    run.faults.collect(&*run.world);
     outcome.count(&run);
     outcome.trace_hash = run.world.trace_hash();
     outcome.faults = run.faults.fired;
     let excused = outcome.faults.keys().any(|kind| outside.contains(kind));
     if excused {
-        let expected = |violation: &mut Violation| A::EXPECTED.contains(&violation.property);
+        let expected = |violation: &mut Violation| subject.expected().contains(&violation.property);
         outcome.expected = outcome.violation.take_if(expected);
     }
     outcome.trace = run.world.trace.take().unwrap_or_default();
     (outcome, run.operator.map(|it| it.done).unwrap_or_default())
+}
+
+/// Creates a world, and its operator if there is an `operation`.
+pub(super) fn set_up<'a>(
+    subject: &mut dyn Subject<'a>,
+    plan: WorldPlan<'_>,
+    operation: Option<&Operation>,
+) -> Result<(Box<dyn AnyWorld + 'a>, Option<Operator>), String> {
+    let Some(operation) = operation else {
+        return Ok((subject.world(plan, None)?, None));
+    };
+    let (world, operator) = operation.set_up(subject, plan)?;
+    Ok((world, Some(operator)))
 }
 
 /// The nodes 1 to `count`.
@@ -286,8 +280,8 @@ pub(super) fn draw_clients(shape: &mut Chance) -> Clients {
 }
 
 /// The text of [`Outcome::drawn`].
-pub(super) fn describe(options: &dyn Debug, world: &WorldConfig, faults: &Faults) -> String {
-    format!("{options:?} {world:?}{FAULTS}{:?}", faults.kinds())
+pub(super) fn describe(options: &str, world: &WorldConfig, faults: &Faults) -> String {
+    format!("{options} {world:?}{FAULTS}{:?}", faults.kinds())
 }
 
 pub(super) fn violation_of(panic: Box<dyn Any + Send>) -> Violation {
@@ -312,10 +306,10 @@ const FAULTS: &str = " faults ";
 
 impl Outcome {
     /// Sets the counts of a run that has ended.
-    pub(super) fn count<A: Algorithm>(&mut self, run: &Phases<A>) {
-        let properties = A::Invariants::PROPERTIES.iter().copied();
-        let judged = run.world.invariants.judged();
-        self.checks.extend(properties.zip(judged.iter().copied()));
+    pub(super) fn count(&mut self, run: &Phases<'_>) {
+        let (properties, judged) = run.world.checks();
+        self.checks
+            .extend(properties.iter().copied().zip(judged.iter().copied()));
         if run.world.reads_back > 0 {
             self.checks
                 .insert("evicted entries are on disk", run.world.reads_back);
@@ -352,7 +346,7 @@ pub(super) fn refuse(outcome: Outcome, why: &dyn core::fmt::Display) -> (Outcome
 pub(super) fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("without words")
+        .unwrap_or("no panic message")
         .into()
 }
 

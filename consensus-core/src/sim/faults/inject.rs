@@ -2,14 +2,14 @@
 
 use super::{Faults, MILLI, Repair};
 use crate::{
-    Algorithm, Input, NodeId, Time, Violation,
+    NodeId, Time, Violation,
     fault::{FaultKind, Rate},
     sim::{
         chance::Chance,
         disk::Keep,
         process::Clock,
         trace::{self, What},
-        world::World,
+        world::{AnyWorld, Environment},
     },
 };
 use alloc::{format, string::String, vec, vec::Vec};
@@ -23,9 +23,9 @@ pub(super) struct Death {
 }
 
 impl Faults {
-    pub(super) fn apply<A: Algorithm>(
+    pub(super) fn apply(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         kind: FaultKind,
         lasting: u64,
         chance: &mut Chance,
@@ -80,9 +80,9 @@ impl Faults {
     }
 
     /// Pauses a process, slows it down, or changes the rate of its clock.
-    fn hinder<A: Algorithm>(
+    fn hinder(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         kind: FaultKind,
         place: usize,
         lasting: u64,
@@ -112,9 +112,9 @@ impl Faults {
         self.end(world, lasting, ending);
     }
 
-    fn disk<A: Algorithm>(
+    fn disk(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         kind: FaultKind,
         place: usize,
         lasting: u64,
@@ -160,9 +160,9 @@ impl Faults {
         }
     }
 
-    pub(super) fn network<A: Algorithm>(
+    pub(super) fn network(
         &mut self,
-        world: &mut World<A>,
+        world: &mut Environment,
         kind: FaultKind,
         lasting: u64,
         chance: &mut Chance,
@@ -218,9 +218,9 @@ impl Faults {
         self.end(world, lasting, Repair::Network(kind));
     }
 
-    pub(super) fn close<A: Algorithm>(
+    pub(super) fn close(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         kind: FaultKind,
         lasting: u64,
         links: Vec<(usize, usize)>,
@@ -230,9 +230,7 @@ impl Faults {
         }
         // Count the fault only if it closes an open link between running nodes.
         let has_effect = |(a, b): &(usize, usize)| {
-            world.network.is_open(*a, *b)
-                && world.nodes[*a].process.is_some()
-                && world.nodes[*b].process.is_some()
+            world.network.is_open(*a, *b) && world.nodes[*a].is_up && world.nodes[*b].is_up
         };
         if links.iter().any(has_effect) {
             self.count(kind);
@@ -253,9 +251,9 @@ impl Faults {
 
     /// Crashes a node and counts the fault. `torn` and `lost` are instead counted by what the disk
     /// actually lost.
-    pub(super) fn kill<A: Algorithm>(
+    pub(super) fn kill(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         death: Death,
         chance: &mut Chance,
     ) -> Result<(), Violation> {
@@ -276,7 +274,7 @@ impl Faults {
         let gone = world.nodes[place].id;
         for other in 0..world.nodes.len() {
             if other != place && chance.one_in(1, 2) && world.nodes[other].is_running() {
-                world.input(other, Input::Unreachable(gone))?;
+                world.report_unreachable(other, gone)?;
             }
         }
         Ok(())
@@ -321,7 +319,7 @@ fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
 }
 
 /// Picks the leader half of the time, and otherwise a random node.
-fn target<A: Algorithm>(world: &World<A>, chance: &mut Chance) -> usize {
+fn target(world: &dyn AnyWorld, chance: &mut Chance) -> usize {
     let any = chance.below(world.nodes.len() as u64) as usize;
     if chance.one_in(1, 2) {
         return any;
@@ -330,11 +328,10 @@ fn target<A: Algorithm>(world: &World<A>, chance: &mut Chance) -> usize {
 }
 
 /// The node that most running nodes consider the leader.
-pub(crate) fn leader<A: Algorithm>(world: &World<A>) -> Option<usize> {
+pub(crate) fn leader(world: &dyn AnyWorld) -> Option<usize> {
     let mut votes = vec![0; world.nodes.len()];
-    for node in &world.nodes {
-        if let Some(process) = &node.process
-            && let Some(leader) = process.protocol.leader()
+    for node in 0..world.nodes.len() {
+        if let Some(leader) = world.leader_at(node)
             && let Some(place) = world.members.position(leader)
         {
             votes[place] += 1;

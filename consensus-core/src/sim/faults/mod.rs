@@ -14,10 +14,10 @@ use super::{
     chance::Chance,
     disk::Keep,
     process::Clock,
-    world::{World, purpose},
+    world::{AnyWorld, Environment, purpose},
 };
 use crate::{
-    Algorithm, Time, Violation,
+    Time, Violation,
     fault::{FaultKind, Rate},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -185,7 +185,7 @@ impl Faults {
         self.sources.iter().map(|source| source.kind).collect()
     }
 
-    pub(crate) fn begin<A: Algorithm>(&mut self, world: &mut World<A>) {
+    pub(crate) fn begin(&mut self, world: &mut dyn AnyWorld) {
         for (i, source) in self.sources.iter_mut().enumerate() {
             let at = Time::from_nanos(world.now + source.chance.exponential(source.first));
             world.call_at(at, Callback::Inject(i as u32).word());
@@ -196,18 +196,14 @@ impl Faults {
         *self.fired.entry(kind).or_default() += 1;
     }
 
-    fn end<A: Algorithm>(&mut self, world: &mut World<A>, after: u64, ending: Repair) {
+    fn end(&mut self, world: &mut Environment, after: u64, ending: Repair) {
         let callback = Callback::End(self.repairs.len() as u32);
         self.repairs.push(Some(ending));
         world.call_at(Time::from_nanos(world.now + after.max(1)), callback.word());
     }
 
     /// Injects a fault from the source `index`, and schedules its next one.
-    pub(crate) fn inject<A: Algorithm>(
-        &mut self,
-        world: &mut World<A>,
-        index: u32,
-    ) -> Result<(), Violation> {
+    pub(crate) fn inject(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
         if self.frozen {
             return Ok(());
         }
@@ -225,9 +221,9 @@ impl Faults {
     }
 
     /// Fires the `torn` or `lost` fault that was waiting for this node to have unsynced records.
-    pub(crate) fn trapped<A: Algorithm>(
+    pub(crate) fn trapped(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         place: usize,
     ) -> Result<(), Violation> {
         let Some(at) = self.traps.iter().position(|(trap, ..)| *trap == place) else {
@@ -264,9 +260,9 @@ impl Faults {
 
     /// Sometimes restarts a node whose disk has just dropped old records, to check that it can
     /// still recover before newer records hide a loss.
-    pub(crate) fn shortened<A: Algorithm>(
+    pub(crate) fn shortened(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         place: usize,
     ) -> Result<(), Violation> {
         if self.frozen || !self.is_on(FaultKind::Kill) || !self.restarts.one_in(1, 4) {
@@ -286,7 +282,7 @@ impl Faults {
 
     /// Sometimes isolates a readmitted node while it replays a membership that refers to its
     /// earlier disk. That state is brief unless the node loses its leader.
-    pub(crate) fn replays<A: Algorithm>(&mut self, world: &mut World<A>, place: usize) {
+    pub(crate) fn replays(&mut self, world: &mut dyn AnyWorld, place: usize) {
         if self.frozen || !self.is_on(FaultKind::Isolate) || !self.restarts.one_in(1, 3) {
             return;
         }
@@ -297,12 +293,7 @@ impl Faults {
     }
 
     /// Schedules the restart of a node that has stopped by itself.
-    pub(crate) fn stopped<A: Algorithm>(
-        &mut self,
-        world: &mut World<A>,
-        place: usize,
-        kind: FaultKind,
-    ) {
+    pub(crate) fn stopped(&mut self, world: &mut dyn AnyWorld, place: usize, kind: FaultKind) {
         self.count(kind);
         if !self.frozen {
             let after = self.restarts.within(MILLI..=1_000 * MILLI);
@@ -311,11 +302,7 @@ impl Faults {
     }
 
     /// A fault heals.
-    pub(crate) fn ended<A: Algorithm>(
-        &mut self,
-        world: &mut World<A>,
-        index: u32,
-    ) -> Result<(), Violation> {
+    pub(crate) fn ended(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
         if self.frozen {
             return Ok(());
         }
@@ -358,9 +345,9 @@ impl Faults {
     }
 
     /// Starts the liveness phase: heals `core`, and leaves all other faults in place forever.
-    pub(crate) fn freeze<A: Algorithm>(
+    pub(crate) fn freeze(
         &mut self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         core: &[usize],
     ) -> Result<(), Violation> {
         self.frozen = true;
@@ -373,8 +360,8 @@ impl Faults {
             node.disk.fails = false;
             world.skew(place, Clock::RATE);
             world.make_room(place);
-            world.nodes[place].paused = world.nodes[place].paused.min(1);
             if world.nodes[place].paused > 0 {
+                world.nodes[place].paused = 1;
                 world.resume(place)?;
             }
             world.start(place)?;
@@ -383,7 +370,7 @@ impl Faults {
     }
 
     /// Adds the faults that the network and the disks counted.
-    pub(crate) fn collect<A: Algorithm>(&mut self, world: &World<A>) {
+    pub(crate) fn collect(&mut self, world: &dyn AnyWorld) {
         let fault_counts = world.network.fault_counts;
         let (lost, torn) = world.losses;
         for (kind, times) in [

@@ -1,9 +1,9 @@
 //! The state that all replicas on one machine share, and its propagation to each replica.
 
 use crate::{
-    Algorithm, Lsn, Violation,
+    Lsn, Violation,
     fault::FaultKind,
-    sim::{disk::Keep, process::Node, world::World},
+    sim::{disk::Keep, process::Node, world::AnyWorld},
 };
 
 /// The state of a machine's process, clock and disk, as far as faults change it.
@@ -21,9 +21,9 @@ pub(super) struct MachineState {
 
 impl MachineState {
     /// The machine's state as one of its replicas sees it.
-    pub(super) fn of<A: Algorithm>(node: &Node<A>) -> Self {
+    pub(super) fn of(node: &Node) -> Self {
         Self {
-            is_up: node.process.is_some(),
+            is_up: node.is_up,
             is_held: node.is_held,
             paused: node.paused,
             slow: node.slow,
@@ -36,9 +36,9 @@ impl MachineState {
 
     /// Applies this state to the replica at `place` of `world`, whose records are durable up to
     /// `synced`.
-    pub(super) fn impose<A: Algorithm>(
+    pub(super) fn impose(
         self,
-        world: &mut World<A>,
+        world: &mut dyn AnyWorld,
         place: usize,
         synced: Lsn,
     ) -> Result<(), Violation> {

@@ -14,14 +14,15 @@ use super::{
     operator::Operated,
     phases::{MachineRequest, Phase, Phases, choose_core},
     run::{
-        Outcome, Settings, describe, draw_clients, draw_faults, draw_nodes, draw_options,
-        draw_world, first_nodes, refuse, violation_of,
+        Outcome, Settings, describe, draw_clients, draw_faults, draw_nodes, draw_world,
+        first_nodes, refuse, set_up, violation_of,
     },
+    subject::{Subject, Typed, WorldPlan},
     trace::{TraceEvent, What},
     workload::KeyValue,
-    world::{Step, Watch, World, purpose},
+    world::{AnyWorld, Environment, Step, Watch, purpose},
 };
-use crate::{Algorithm, Contract, GroupId, Input, NodeId, Time, Violation, fault::FaultKind};
+use crate::{Algorithm, Contract, GroupId, NodeId, Time, Violation, fault::FaultKind};
 use alloc::{boxed::Box, collections::VecDeque, format, vec::Vec};
 use core::{hash::Hasher as _, mem};
 use machine_state::MachineState;
@@ -46,28 +47,34 @@ pub fn run_groups<A: Algorithm>(
     adjust: &dyn Fn(&mut A::Options),
     watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
 ) -> Outcome {
-    run_hosts::<A>((seed, settings), groups, adjust, watch, None).0
+    let mut subject = Typed::new(adjust);
+    subject.watch_group = watch;
+    run_hosts(seed, settings, groups, &mut subject, None).0
 }
 
 /// As [`run_groups`]. With `operation`, each group has an operator.
-pub(super) fn run_hosts<A: Algorithm>(
-    (seed, settings): (u64, &Settings),
+pub(super) fn run_hosts(
+    seed: u64,
+    settings: &Settings,
     groups: u16,
-    adjust: &dyn Fn(&mut A::Options),
-    watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
-    operation: Option<Operation<A>>,
+    subject: &mut dyn Subject<'_>,
+    operation: Option<&Operation>,
 ) -> (Outcome, Operated) {
-    let mut shape = Chance::new(seed, purpose::SHAPE);
-    let (usual, operation) = (draw_nodes(&mut shape, settings), operation.as_ref());
-    let (count, nodes) =
-        operation.map_or((usual, usual), |it| it.draw_nodes(seed, settings, usual));
+    let (mut shape, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
+    let usual = draw_nodes(&mut shape, settings);
+    let (count, nodes) = operation.map_or((usual, usual), |it| {
+        it.draw_nodes(seed, settings, contract, usual)
+    });
     let mut outcome = Outcome {
         seed,
         nodes,
         ..Outcome::default()
     };
-    if groups == 0 || A::CONTRACT != Contract::ReplicatedLog {
-        return refuse(outcome, &"groups are replicated logs, one at least");
+    if groups == 0 || contract != Contract::ReplicatedLog {
+        return refuse(
+            outcome,
+            &"a run needs at least one group, and groups must be replicated logs",
+        );
     }
     let (founders, members) = match first_nodes(count).and_then(|it| Ok((it, first_nodes(nodes)?)))
     {
@@ -75,38 +82,37 @@ pub(super) fn run_hosts<A: Algorithm>(
         Err(e) => return refuse(outcome, &e),
     };
     let world_config = draw_world(&mut shape);
-    let mut options = draw_options::<A>(seed, &founders);
-    adjust(&mut options);
+    let drawn = subject.draw(seed, &founders);
     // Only the operators know which disks their groups can afford to lose.
-    let needed = operation.map_or_else(|| A::needed(&options, &members), |_| nodes);
+    let needed = operation.map_or_else(|| subject.needed(&members), |_| nodes);
     let budget = members.count().saturating_sub(needed);
-    let faults = draw_faults(seed, settings, A::outside(&options), budget);
-    outcome.drawn = describe(&options, &world_config, &faults);
+    let faults = draw_faults(seed, settings, drawn.outside, budget);
+    outcome.drawn = describe(&drawn.options, &world_config, &faults);
     let mut chance = Chance::new(seed, purpose::GROUPS);
     // Quiescence needs liveness probes, whose timeout comes from the algorithm.
-    let quiesce_after = A::timeouts(&options).map(|_| chance.below(4) as u8);
+    let quiesce_after = drawn.timeouts.as_ref().map(|_| chance.below(4) as u8);
     let mut all = Vec::new();
     for group in 0..groups {
-        let (members, options) = (members.clone(), options.clone());
-        let (own_seed, config) = (chance.bits(), world_config.clone());
-        let mut world = match World::founded_by(&founders, (own_seed, members), options, config) {
-            Ok(world) => world,
-            Err(e) => return refuse(outcome, &e),
+        let own_seed = chance.bits();
+        let plan = WorldPlan {
+            seed: own_seed,
+            founders: &founders,
+            members: members.clone(),
+            config: world_config.clone(),
+            group: Some(GroupId(group.into())),
         };
-        world.shares_machines = true;
-        let operator = match operation
-            .map(|it| it.set_up(own_seed, &mut world, adjust))
-            .transpose()
-        {
-            Ok(operator) => operator,
+        let (mut world, operator) = match set_up(subject, plan, operation) {
+            Ok(both) => both,
             Err(e) => return refuse(outcome, &e),
         };
         world.loses = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
         world.trace = settings.trace.then(Vec::new);
-        world.watch = watch.map(|watch| watch(GroupId(group.into())));
+
         world.quiesce_after = quiesce_after;
-        if group == 0 && quiesce_after.is_some() {
-            world.host(|_| {});
+        if group == 0
+            && let Some(timeouts) = &drawn.timeouts
+        {
+            world.start_probes(timeouts);
         }
         let workload = Box::new(KeyValue::draw(&mut shape));
         let mut clients = draw_clients(&mut shape);
@@ -131,8 +137,8 @@ pub(super) fn run_hosts<A: Algorithm>(
 }
 
 /// The machines, and the groups on them.
-struct Hosts<A: Algorithm> {
-    groups: Vec<Phases<A>>,
+struct Hosts<'a> {
+    groups: Vec<Phases<'a>>,
     /// Lent to the group whose turn it is.
     faults: Faults,
     machines: Vec<(MachineState, SharedLog)>,
@@ -149,8 +155,8 @@ struct Hosts<A: Algorithm> {
     traced: Option<usize>,
 }
 
-impl<A: Algorithm> Hosts<A> {
-    fn new(groups: Vec<Phases<A>>, faults: Faults, chance: Chance) -> Self {
+impl<'a> Hosts<'a> {
+    fn new(groups: Vec<Phases<'a>>, faults: Faults, chance: Chance) -> Self {
         let machine = |node| (MachineState::of(node), SharedLog::new(groups.len()));
         Self {
             machines: groups[0].world.nodes.iter().map(machine).collect(),
@@ -185,7 +191,7 @@ impl<A: Algorithm> Hosts<A> {
             self.groups[group].begin(self.chance.bits(), &share)?;
             self.end_turn(group);
         }
-        self.faults.begin(&mut self.groups[0].world);
+        self.faults.begin(&mut *self.groups[0].world);
         self.until(Phase::Lingering)?;
         let first = &self.groups[0];
         let has_quorums = |core: &[usize]| self.groups.iter().all(|it| it.has_quorums(core));
@@ -210,25 +216,20 @@ impl<A: Algorithm> Hosts<A> {
     fn heal(
         &mut self,
         core: &[usize],
-        heal: &mut dyn FnMut(&mut Phases<A>) -> Result<(), Violation>,
+        heal: &mut dyn FnMut(&mut Phases<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         // The other machines go down in all groups together, with one prefix of the shared log.
         let is_operated = self.groups[0].operator.is_some();
         for place in (0..self.machines.len()).filter(|it| is_operated && !core.contains(it)) {
-            self.crash(0, place, World::hold)?;
+            self.hold(0, place)?;
         }
         (0..self.groups.len()).try_for_each(|group| self.with(group, heal))
     }
 
-    /// Takes a machine down in `group`, and then in all others.
-    fn crash(
-        &mut self,
-        group: usize,
-        place: usize,
-        how: fn(&mut World<A>, usize),
-    ) -> Result<(), Violation> {
+    /// Takes a machine down and keeps it down, in `group` and then in all others.
+    fn hold(&mut self, group: usize, place: usize) -> Result<(), Violation> {
         self.with(group, &mut |phases| {
-            how(&mut phases.world, place);
+            phases.world.hold(place);
             Ok(())
         })?;
         self.spread(group)
@@ -242,7 +243,7 @@ impl<A: Algorithm> Hosts<A> {
                 if !self.groups.iter().all(|it| it.can_spare(place)) {
                     return Ok(());
                 }
-                self.crash(group, place, World::hold)?;
+                self.hold(group, place)?;
                 for other in 0..count {
                     self.with(other, &mut |phases| phases.lose_disk(place))?;
                 }
@@ -299,9 +300,7 @@ impl<A: Algorithm> Hosts<A> {
         self.serve_operator(group)?;
         for (place, lost) in self.groups[0].world.take_reported() {
             for other in 1..self.groups.len() {
-                self.change(other, &mut |world| {
-                    world.input(place, Input::Unreachable(lost)).map(drop)
-                })?;
+                self.change(other, &mut |world| world.report_unreachable(place, lost))?;
             }
         }
         self.settle()
@@ -318,7 +317,7 @@ impl<A: Algorithm> Hosts<A> {
     /// Propagates changes of the machines in `group` to the other groups' replicas.
     fn spread(&mut self, group: usize) -> Result<(), Violation> {
         for place in 0..self.machines.len() {
-            let world = &mut self.groups[group].world;
+            let world: &mut Environment = &mut self.groups[group].world;
             let (node, (before, log)) = (&world.nodes[place], &mut self.machines[place]);
             let (machine, synced) = (MachineState::of(node), node.disk.synced());
             if machine == *before && synced <= log.synced(group) {
@@ -356,17 +355,17 @@ impl<A: Algorithm> Hosts<A> {
     fn change(
         &mut self,
         group: usize,
-        change: &mut dyn FnMut(&mut World<A>) -> Result<(), Violation>,
+        change: &mut dyn FnMut(&mut dyn AnyWorld) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.changed.push_back(group);
-        self.with(group, &mut |phases| change(&mut phases.world))
+        self.with(group, &mut |phases| change(&mut *phases.world))
     }
 
     /// Runs `work` as a turn of `group` at the current time.
     fn with(
         &mut self,
         group: usize,
-        work: &mut dyn FnMut(&mut Phases<A>) -> Result<(), Violation>,
+        work: &mut dyn FnMut(&mut Phases<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.turn = Some(group);
         let phases = &mut self.groups[group];
@@ -380,7 +379,7 @@ impl<A: Algorithm> Hosts<A> {
 
     /// Appends a group's new records to the machines' logs, and its events to the trace.
     fn end_turn(&mut self, group: usize) {
-        let world = &mut self.groups[group].world;
+        let world: &mut Environment = &mut self.groups[group].world;
         for (node, (_, log)) in world.nodes.iter().zip(&mut self.machines) {
             log.write(group, node.disk.last());
         }
@@ -413,7 +412,7 @@ impl<A: Algorithm> Hosts<A> {
             // After a panic the faults are still lent.
             own.faults = mem::take(&mut phases.faults.fired);
             outcome.add(&own);
-            self.faults.collect(&phases.world);
+            self.faults.collect(&*phases.world);
             hash.write_u64(phases.world.trace_hash());
         }
         outcome.add(&Outcome {

@@ -10,7 +10,8 @@ mod replica;
 use super::{
     chance::Chance,
     minimise::minimise,
-    run::{Application, Outcome, Settings, run_application},
+    run::{Outcome, Settings, run_subject},
+    subject::Typed,
     workload::{Workload, is_permanent, permanent_rejection},
     world::purpose,
 };
@@ -236,13 +237,10 @@ impl<S: StateMachine + 'static> MachineTest<S> {
             },
             refused: None,
         };
-        let application = Application {
-            workload: Some(Box::new(workload)),
-            serves: Some(Box::new(serves)),
-            prepare: None,
-            operation: None,
-        };
-        let (mut outcome, _) = run_application::<A>(seed, settings, &|_| {}, application, None);
+        let mut subject = Typed::<A>::new(&|_| {});
+        subject.serves = Some(Box::new(serves));
+        let (mut outcome, _) =
+            run_subject(seed, settings, &mut subject, Some(Box::new(workload)), None);
         if let Some(violation) = &mut outcome.violation
             && violation.property == "panic"
             && let Some(applying) = comparison.borrow().applying()

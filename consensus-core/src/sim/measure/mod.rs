@@ -103,7 +103,7 @@ impl<O: Clone> Laboratory<O> {
         while world.next().is_some_and(|next| next <= end) {
             world.step().map_err(|e| e.to_string())?;
         }
-        world.now = world.now.max(end.as_nanos());
+        world.env.now = world.env.now.max(end.as_nanos());
         Ok(world)
     }
 
@@ -143,7 +143,7 @@ impl<O: Clone> Laboratory<O> {
     ) -> Result<Decision, String> {
         let mut world = self.world::<A>()?;
         let place = world
-            .members
+            .members()
             .position(node)
             .ok_or_else(|| format!("no node {node}"))?;
         let (start, before) = (world.now(), world.counts());
@@ -166,7 +166,7 @@ impl<O: Clone> Laboratory<O> {
             .map_err(|e| e.to_string())?;
         loop {
             for (who, event) in world.told.take().unwrap_or_default() {
-                if let Some(at) = world.members.position(who)
+                if let Some(at) = world.members().position(who)
                     && tells(&event)
                     && !knows[at]
                 {

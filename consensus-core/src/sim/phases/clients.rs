@@ -2,14 +2,14 @@
 
 use super::{Client, MILLI, OPERATOR, OWED, Phase, Phases, Received};
 use crate::{
-    Algorithm, ClientId, Contract, NodeId, Sequence, Time, Violation,
+    ClientId, Contract, NodeId, Sequence, Time, Violation,
     service::{Answer, Call, CallId, Manage, Refusal},
     sim::{faults::Callback, trace, workload::is_permanent},
 };
 use alloc::format;
 use bytes::Bytes;
 
-impl<A: Algorithm> Phases<A> {
+impl Phases<'_> {
     pub(super) fn later(&mut self, client: usize, mean: u64) {
         let at = self.world.now + 1 + self.chance.exponential(mean);
         self.world
@@ -68,7 +68,7 @@ impl<A: Algorithm> Phases<A> {
                 let Some((place, body)) = self.closing.last().cloned() else {
                     return Ok(());
                 };
-                if A::CONTRACT == Contract::AtomicCommit
+                if self.world.contract == Contract::AtomicCommit
                     || self.clients[client].sequence.is_multiple_of(4)
                 {
                     // Only the node itself can report what it holds. In other contracts, the client returns
@@ -123,7 +123,8 @@ impl<A: Algorithm> Phases<A> {
         }
         // A real node transfers leadership when its disk stays full. An idle leader writes nothing
         // that would depose it, and would reject every call forever.
-        let stays_full = self.phase >= Phase::Liveness && A::CONTRACT == Contract::ReplicatedLog;
+        let stays_full =
+            self.phase >= Phase::Liveness && self.world.contract == Contract::ReplicatedLog;
         if (stays_full || self.world.may_rest()) && self.world.nodes[place].disk.full {
             let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
             self.world.manage(place, id, Manage::Transfer(None))?;

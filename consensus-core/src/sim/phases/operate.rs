@@ -3,7 +3,7 @@
 
 use super::{MILLI, OPERATOR, Phase, Phases};
 use crate::{
-    Algorithm, Decoder, Field as _, Index, Members, NodeId, Time, Violation,
+    Decoder, Field as _, Index, Members, NodeId, Time, Violation,
     fault::FaultKind,
     service::{Answer, CallId},
     sim::{
@@ -11,7 +11,7 @@ use crate::{
         faults::{Callback, leader},
         operator::{Action, NodeKind, NodeView, Operator, View},
         trace::What,
-        world::{World, purpose},
+        world::{AnyWorld, purpose},
     },
 };
 use alloc::{format, string::String, vec::Vec};
@@ -24,7 +24,7 @@ pub(in crate::sim) enum MachineRequest {
 }
 
 /// Calls `with` with the operator's view of `world`.
-fn view<A: Algorithm, T>(world: &World<A>, with: &mut dyn FnMut(&View<'_>) -> T) -> T {
+fn view<T>(world: &dyn AnyWorld, with: &mut dyn FnMut(&View<'_>) -> T) -> T {
     let identities = world.identities.as_ref();
     let identities = identities.expect("a run with an operator has identities");
     let nodes = world.nodes.iter().zip(&identities.nodes).enumerate();
@@ -40,10 +40,7 @@ fn view<A: Algorithm, T>(world: &World<A>, with: &mut dyn FnMut(&View<'_>) -> T)
         nodes: nodes.collect(),
         leader: leader(world),
         memberships: &identities.memberships,
-        quorum: &|voters| match A::CONTRACT {
-            crate::Contract::ReplicatedLog => A::needed(world.options_of(0), voters),
-            _ => crate::majority(voters.count()),
-        },
+        quorum: &|voters| world.quorum(voters),
     })
 }
 
@@ -69,7 +66,7 @@ pub(in crate::sim) fn choose_core(
     core
 }
 
-impl<A: Algorithm> Phases<A> {
+impl Phases<'_> {
     pub(super) fn operate_later(&mut self) {
         if let Some(operator) = &mut self.operator {
             let pause = match self.phase < Phase::Liveness {
@@ -93,7 +90,7 @@ impl<A: Algorithm> Phases<A> {
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
-        let action = view(&self.world, &mut |view| operator.act(view, id, unused));
+        let action = view(&*self.world, &mut |view| operator.act(view, id, unused));
         self.world.refuses_calls = operator.refuses_clients();
         action.map_or(Ok(()), |action| self.execute(action, id))
     }
@@ -111,7 +108,7 @@ impl<A: Algorithm> Phases<A> {
             return Ok(());
         };
         let kind = operator.kind;
-        let response = view(&self.world, &mut |view| {
+        let response = view(&*self.world, &mut |view| {
             operator.responded(view, id, answer)
         });
         if response.is_settled
@@ -129,7 +126,7 @@ impl<A: Algorithm> Phases<A> {
 
     /// `id` is that of the request, if the action is one.
     fn execute(&mut self, action: Action, id: CallId) -> Result<(), Violation> {
-        let world = &mut self.world;
+        let world = &mut *self.world;
         match action {
             Action::Manage(place, what) => {
                 world.note(Some(place), || {
@@ -152,7 +149,9 @@ impl<A: Algorithm> Phases<A> {
                 } else {
                     all.collect()
                 };
-                world.nodes[place].is_held &= world.shares_machines;
+                if !world.shares_machines {
+                    world.nodes[place].is_held = false;
+                }
                 world.replace_disk(place, disk, &contacts)?;
             }
             Action::Hold(place) => world.hold(place),
@@ -181,7 +180,7 @@ impl<A: Algorithm> Phases<A> {
     }
 
     pub(in crate::sim) fn can_spare(&self, place: usize) -> bool {
-        let can_spare = |it: &Operator| view(&self.world, &mut |view| it.can_spare(view, place));
+        let can_spare = |it: &Operator| view(&*self.world, &mut |view| it.can_spare(view, place));
         self.operator.as_ref().is_some_and(can_spare)
     }
 
@@ -190,7 +189,7 @@ impl<A: Algorithm> Phases<A> {
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
-        let action = view(&self.world, &mut |view| {
+        let action = view(&*self.world, &mut |view| {
             operator.lose_disk(view, place, unused)
         });
         *self.faults.fired.entry(FaultKind::Wipe).or_default() += 1;
@@ -200,7 +199,7 @@ impl<A: Algorithm> Phases<A> {
     /// Whether the nodes at `places` are a quorum of every membership that may decide.
     pub(in crate::sim) fn has_quorums(&self, places: &[usize]) -> bool {
         let works = |place| places.contains(&place);
-        view(&self.world, &mut |view| view.has_quorums(&works))
+        view(&*self.world, &mut |view| view.has_quorums(&works))
     }
 
     /// Heals `core` and keeps all other nodes down: a member that a leader outside the core could
@@ -225,7 +224,7 @@ impl<A: Algorithm> Phases<A> {
             .as_ref()
             .is_some_and(|it| it.kind == NodeKind::Shards);
         let mut serving = self.core.clone();
-        view(&self.world, &mut |view| {
+        view(&*self.world, &mut |view| {
             serving.retain(|place| match has_shards {
                 true => view.is_member_everywhere(*place),
                 false => view.may_be_member(*place),
@@ -261,7 +260,7 @@ impl<A: Algorithm> Phases<A> {
     /// Called once the clients are served. Every running member must now reach the commit index.
     pub(super) fn await_members(&mut self) {
         self.phase = Phase::CatchingUp;
-        self.targets = view(&self.world, &mut |view| {
+        self.targets = view(&*self.world, &mut |view| {
             let newest = view.newest();
             newest.iter().map(|it| (it.log, it.committed)).collect()
         });
@@ -269,7 +268,7 @@ impl<A: Algorithm> Phases<A> {
 
     /// Describes a running member that has not reached its target, if there is one.
     fn lagging(&self) -> Option<String> {
-        view(&self.world, &mut |view| {
+        view(&*self.world, &mut |view| {
             for newest in view.newest() {
                 let target = self.targets.iter().find(|(log, _)| *log == newest.log);
                 let target = target.map_or(Index::ZERO, |(_, index)| *index);
@@ -297,7 +296,7 @@ impl<A: Algorithm> Phases<A> {
             return Ok(None);
         };
         operator.done.quorum_lost = u64::from(!self.owes_progress);
-        operator.done.all_replaced = u64::from(view(&self.world, &mut |view| {
+        operator.done.all_replaced = u64::from(view(&*self.world, &mut |view| {
             let initial = (0..view.nodes.len()).filter(|it| view.nodes[*it].disk.is_initial());
             let newest = view.newest();
             let mut listed = initial.filter(|it| newest.iter().any(|r| view.is_member(*it, r)));

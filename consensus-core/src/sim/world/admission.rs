@@ -2,7 +2,7 @@
 //! only the inputs that a real node has: its rosters, the bootstrap disks that it recorded, and the
 //! sender's claim.
 
-use super::World;
+use super::{Environment, World};
 use crate::{
     Algorithm, DiskId, Index, NodeId,
     admission::{self, Claim, OwnDisk, PeerHistory, Roster, Standing},
@@ -163,7 +163,7 @@ impl Identities {
 impl<A: Algorithm> World<A> {
     /// Prepares a protocol that has just been recovered. Returns its disk, if it joined later.
     pub(super) fn identify(&mut self, place: usize, protocol: &mut A) -> Option<DiskId> {
-        let identities = self.identities.as_mut()?;
+        let identities = self.env.identities.as_mut()?;
         let identity = &mut identities.nodes[place];
         identity.source = None;
         identity.accepted.fill(None);
@@ -176,19 +176,46 @@ impl<A: Algorithm> World<A> {
     /// Reads a node's rosters after a batch, as a real driver does.
     #[inline]
     pub(super) fn follow_rosters(&mut self, place: usize) {
+        let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[place])
+        else {
+            return;
+        };
+        let version = process.protocol.rosters_version();
+        let group = process.outbox.group.as_deref().filter(|_| !A::HAS_ROSTERS);
+        let source = identities.nodes[place].source.as_ref();
+        let is_current = source.is_some_and(|(v, g)| (*v, g.as_ref()) == (version, group));
+        if !is_current && (A::HAS_ROSTERS || group.is_some()) {
+            self.env
+                .set_rosters(place, process.protocol.rosters(), (version, group));
+        }
+    }
+
+    /// The current rosters of a node, with current committed indexes. Empty while it is down.
+    pub(super) fn rosters(&self, place: usize) -> Vec<Roster> {
+        let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[place])
+        else {
+            return Vec::new();
+        };
+        match A::HAS_ROSTERS {
+            true => process.protocol.rosters(),
+            false => identities.nodes[place].rosters.clone(),
+        }
+    }
+}
+
+impl Environment {
+    /// Adopts a protocol's `rosters`, or the `group` of a service whose protocol has none.
+    fn set_rosters(
+        &mut self,
+        place: usize,
+        mut rosters: Vec<Roster>,
+        (version, group): (u64, Option<&Group>),
+    ) {
         let (Some(identities), node) = (&mut self.identities, &self.nodes[place]) else {
             return;
         };
-        let Some(process) = &node.process else { return };
-        let (identity, protocol) = (&mut identities.nodes[place], &process.protocol);
-        let version = protocol.rosters_version();
-        let group = process.outbox.group.as_deref().filter(|_| !A::HAS_ROSTERS);
-        let source = identity.source.as_ref();
-        let is_current = source.is_some_and(|(v, g)| (*v, g.as_ref()) == (version, group));
-        if is_current || !A::HAS_ROSTERS && group.is_none() {
-            return;
-        }
-        let (mut rosters, disk) = (protocol.rosters(), identity.disk);
+        let identity = &mut identities.nodes[place];
+        let disk = identity.disk;
         rosters.extend(group.map(|group| Roster::of_group(group, node.id, disk)));
         if identities.planted == Some(DriverBug::OwnDiskNotSet) {
             for roster in &mut rosters {
@@ -222,9 +249,8 @@ impl<A: Algorithm> World<A> {
         let nodes = &self.nodes;
         // A node that is down decides nothing. Its earlier messages may still arrive.
         let mut admits = |place: usize, other: usize| {
-            let is_up = nodes[other].process.is_some();
-            nodes[place].process.is_none()
-                || identities.admits(place, other, nodes[other].id, is_up)
+            let is_up = nodes[other].is_up;
+            !nodes[place].is_up || identities.admits(place, other, nodes[other].id, is_up)
         };
         place == other || admits(place, other) && admits(other, place)
     }
@@ -250,17 +276,5 @@ impl<A: Algorithm> World<A> {
         let settled = &identities.settled;
         let is_needed = |seen: &SeenMembership| Some(&seen.index) >= settled.get(&seen.log);
         identities.memberships.retain(is_needed);
-    }
-
-    /// The current rosters of a node, with current committed indexes. Empty while it is down.
-    pub(crate) fn rosters(&self, place: usize) -> Vec<Roster> {
-        let (Some(identities), Some(process)) = (&self.identities, &self.nodes[place].process)
-        else {
-            return Vec::new();
-        };
-        match A::HAS_ROSTERS {
-            true => process.protocol.rosters(),
-            false => identities.nodes[place].rosters.clone(),
-        }
     }
 }

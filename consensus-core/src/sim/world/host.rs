@@ -1,8 +1,8 @@
 //! Simulated hosts. They exchange one liveness probe per pair of nodes and report silent nodes, as
 //! [`Protocol::may_rest`](crate::Protocol::may_rest) requires.
 
-use super::{Due, World};
-use crate::{Algorithm, Boot, Input, NodeId, Violation};
+use super::{Environment, World, environment::Due};
+use crate::{Algorithm, Boot, NodeId, Timeouts};
 use alloc::{vec, vec::Vec};
 
 /// One host's liveness state for another host.
@@ -37,7 +37,7 @@ impl Host {
         let probes = self.probes.iter_mut().skip(place);
         probes
             .step_by(self.boots.len())
-            .for_each(|sign| sign.boot = Boot(0));
+            .for_each(|probe| probe.boot = Boot(0));
     }
 }
 
@@ -50,27 +50,35 @@ impl<A: Algorithm> World<A> {
     /// If the algorithm declares no [timeout](Algorithm::timeouts) after which a node could be
     /// reported.
     pub fn host(&mut self, prepare: fn(&mut A)) {
-        let timeouts = A::timeouts(&self.options).expect("a protocol that rests has a time-out");
+        let timeouts = A::timeouts(&self.options);
+        self.prepare = Some(prepare);
+        self.env
+            .start_probes(&timeouts.expect("a protocol that quiesces has a timeout"));
+    }
+}
+
+impl Environment {
+    /// Makes the hosts exchange liveness probes from now on.
+    pub(crate) fn start_probes(&mut self, timeouts: &Timeouts) {
         let timeout = timeouts.silence_max().as_nanos() as u64;
         let count = self.nodes.len();
-        let sign = ProbeState {
+        let probe = ProbeState {
             heard: self.now,
             boot: Boot(1),
             reports: 0,
             reported: 0,
         };
-        self.prepare = Some(prepare);
         self.host = Some(Host {
             every: (timeout / 4).max(1),
             timeout,
-            probes: vec![sign; count * count],
+            probes: vec![probe; count * count],
             boots: vec![Boot(1); count],
             reported: Vec::new(),
         });
         self.push(self.now, Due::Probes);
     }
 
-    /// Whether nodes may quiesce, on their own [hosts](Self::host) or on those of another group.
+    /// Whether nodes may quiesce, on their own [hosts](World::host) or on those of another group.
     pub(crate) const fn may_rest(&self) -> bool {
         self.host.is_some() || self.quiesce_after.is_some()
     }
@@ -82,14 +90,15 @@ impl<A: Algorithm> World<A> {
         reported.map(core::mem::take).unwrap_or_default()
     }
 
-    pub(super) fn exchange_probes(&mut self) -> Result<(), Violation> {
+    /// Returns the reports that are due: the receiver's index, and the unreachable node.
+    pub(super) fn exchange_probes(&mut self) -> Vec<(usize, NodeId)> {
         let (now, count) = (self.now, self.nodes.len());
         // A host connects to any disk, and each of its groups admits peers by itself.
         let mut are_connected =
             |pair| self.shares_machines || self.are_connected(pair / count, pair % count);
         let connected: Vec<bool> = (0..count * count).map(&mut are_connected).collect();
         let Some(host) = &mut self.host else {
-            return Ok(());
+            return Vec::new();
         };
         let (every, mut lost) = (host.every, Vec::new());
         for to in 0..count {
@@ -100,40 +109,37 @@ impl<A: Algorithm> World<A> {
             let is_new = core::mem::replace(&mut host.boots[to], receiver.boot) != receiver.boot;
             for from in (0..count).filter(|from| *from != to) {
                 let sender = &self.nodes[from];
-                let sign = &mut host.probes[to * count + from];
+                let probe = &mut host.probes[to * count + from];
                 if is_new {
-                    (sign.heard, sign.boot, sign.reports) = (now, sender.boot, 0);
+                    (probe.heard, probe.boot, probe.reports) = (now, sender.boot, 0);
                 }
                 if sender.is_running()
                     && connected[to * count + from]
                     && let Some(arrives) = self.network.route(now, from, to, "Sign").arrives
                 {
-                    sign.heard = sign.heard.max(arrives);
-                    if core::mem::replace(&mut sign.boot, sender.boot) != sender.boot {
-                        (sign.reports, sign.reported) = (1, now);
+                    probe.heard = probe.heard.max(arrives);
+                    if core::mem::replace(&mut probe.boot, sender.boot) != sender.boot {
+                        (probe.reports, probe.reported) = (1, now);
                         lost.push((to, sender.id));
                     }
                 }
-                let is_silent = now >= sign.heard + host.timeout;
-                let is_due = match sign.reports {
+                let is_silent = now >= probe.heard + host.timeout;
+                let is_due = match probe.reports {
                     0 => is_silent,
-                    1 => now >= sign.reported + host.timeout,
+                    1 => now >= probe.reported + host.timeout,
                     _ => false,
                 };
                 if is_due {
-                    sign.reports += 1;
-                    sign.reported = now;
+                    probe.reports += 1;
+                    probe.reported = now;
                     lost.push((to, sender.id));
-                } else if sign.reports > 1 && !is_silent {
-                    sign.reports = 0;
+                } else if probe.reports > 1 && !is_silent {
+                    probe.reports = 0;
                 }
             }
         }
         host.reported.clone_from(&lost);
         self.push(now + every, Due::Probes);
-        for (to, node) in lost {
-            self.input(to, Input::Unreachable(node))?;
-        }
-        Ok(())
+        lost
     }
 }

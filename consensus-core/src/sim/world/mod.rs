@@ -1,7 +1,13 @@
 //! The simulated world: N nodes on one thread in virtual time. The event that is due next always happens next.
+//!
+//! Only the code that touches a protocol's own types is generic: [`World`] and its [`Driver`].
+//! Everything else is in [`Environment`], or reaches the nodes through [`AnyWorld`], and is compiled
+//! once for all algorithms.
 
 mod admission;
+mod any;
 mod disks;
+mod environment;
 mod host;
 mod mail;
 mod nodes;
@@ -11,20 +17,22 @@ mod snapshots;
 
 pub use admission::DriverBug;
 pub(crate) use admission::{BootstrapDisks, Identities, SeenMembership};
+pub(crate) use any::{AnyWorld, Hooked, Processes};
+pub(crate) use environment::Environment;
+pub(crate) use nodes::{Driver, Hooks};
 
 use super::{
-    chance::{Chance, TraceHash},
-    network::{Network, NetworkConfig},
-    process::{Node, Output, Serves},
-    trace::{TraceEvent, What},
+    disk::{Keep, Records},
+    network::NetworkConfig,
+    process::{Output, Process},
+    trace::TraceEvent,
 };
 use crate::{
-    Algorithm, Index, Invariants, Lsn, Members, NodeId, Time, Violation,
-    fault::FaultKind,
-    service::{Answer, CallId},
+    Algorithm, Input, Invariants, Lsn, Members, NodeId, Time, Violation,
+    service::{Answer, Call, CallId},
 };
-use alloc::{boxed::Box, collections::BinaryHeap, string::String, vec::Vec};
-use core::{cmp::Ordering, hash::Hasher, time::Duration};
+use alloc::{boxed::Box, string::String, vec::Vec};
+use core::time::Duration;
 
 /// Identifiers of the independent random streams.
 pub(crate) mod purpose {
@@ -83,51 +91,6 @@ impl WorldConfig {
             reclaim: 0,
             wire: false,
         }
-    }
-}
-
-/// An event that is due. Small, because the queue is the hot path.
-#[derive(Clone, Copy, Debug)]
-enum Due {
-    /// The message in this slot arrives.
-    Arrive(u32),
-    /// A node starts a batch.
-    Run { node: u16, life: u32 },
-    /// Timers of a node may have expired.
-    Timers { node: u16, life: u32 },
-    /// A sync has ended.
-    Synced { node: u16, life: u32, upto: u64 },
-    /// A sync begins for records that no output waits for.
-    Lazy { node: u16, life: u32 },
-    /// The snapshot transfer in this slot advances.
-    Snapshot(u32),
-    /// Hosts send liveness probes, and report silent nodes.
-    Probes,
-    /// A call that [`World::call_at`] requested.
-    Call(u64),
-}
-
-struct Entry {
-    at: u64,
-    sequence: u64,
-    due: Due,
-}
-
-impl PartialEq for Entry {
-    fn eq(&self, other: &Self) -> bool {
-        self.sequence == other.sequence
-    }
-}
-impl Eq for Entry {}
-impl PartialOrd for Entry {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Entry {
-    /// Reversed for the max-heap: the earliest entry first, with ties in scheduling order.
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 
@@ -205,83 +168,26 @@ pub type Watch<A> = Box<dyn FnMut(&World<A>, NodeId)>;
 
 /// A cluster in virtual time.
 pub struct World<A: Algorithm> {
-    pub(crate) members: Members,
-    /// The initial members.
-    pub(crate) founders: Members,
-    pub(crate) options: A::Options,
-    /// The options of each node; empty where all have those of the cluster.
+    pub(crate) env: Environment,
+    options: A::Options,
+    /// The options of each node; empty if all have those of the cluster.
     node_options: Vec<A::Options>,
     config: Vec<A::Config>,
-    pub(crate) settings: WorldConfig,
-    pub(crate) nodes: Vec<Node<A>>,
-    pub(crate) network: Network,
-    pub(crate) invariants: A::Invariants,
-    pub(crate) now: u64,
-    sequence: u64,
-    queue: BinaryHeap<Entry>,
+    /// By place. `None` while the node is down.
+    pub(crate) processes: Vec<Option<Process<A>>>,
+    /// The contents of each node's disk.
+    records: Vec<Records<A::Record>>,
+    invariants: A::Invariants,
     flights: Vec<Option<Flight<A::Message>>>,
     free: Vec<u32>,
-    messages: u64,
     out: Output<A>,
     bytes: Vec<u8>,
-    disk_rng: Chance,
-    snapshot_rng: Chance,
-    transfers: Vec<Option<snapshots::SnapshotTransfer>>,
-    timer_rng: Chance,
-    hash: TraceHash,
-    /// Names of message kinds seen so far.
-    pub(crate) kinds: Vec<&'static str>,
-    /// How many were sent of each.
-    kind_counts: Vec<u64>,
-    /// Manual mode: the scenario delivers each message, sync and timer explicitly.
-    pub(crate) by_hand: bool,
-    /// Events are passed to the services. Otherwise they are only kept in `told`.
-    pub(crate) serve: bool,
     /// The events delivered to applications, if they are recorded.
     pub(crate) told: Option<Vec<(NodeId, A::Event)>>,
-    /// Responses to clients that have not been taken yet.
-    pub(crate) answers: Vec<(NodeId, CallId, Answer)>,
-    pub(crate) counts: Counts,
-    /// The same for each node, without snapshots.
-    by_node: Vec<Counts>,
-    pub(crate) events: u64,
-    /// Whether a crash may lose unsynced records, and whether it may tear them.
-    pub(crate) loses: (bool, bool),
-    /// How often a crash has lost records, and torn them.
-    pub(crate) losses: (u64, u64),
-    /// Decides on crashes at the points that a state machine marks. `None` disables them.
-    pub(crate) crashes: Option<Chance>,
-    /// Nodes that stopped because a sync failed or their state machine crashed. Drained by the run.
-    pub(crate) stopped: Vec<(usize, FaultKind)>,
-    /// Nodes that meet the condition of a waiting fault. Drained by the run.
-    pub(crate) trapped: Vec<usize>,
-    /// Nodes whose disks have dropped old records. Drained by the run.
-    pub(crate) shortened: Vec<usize>,
-    pub(crate) trace: Option<Vec<TraceEvent>>,
-    pub(crate) watch: Option<Watch<A>>,
-    /// Makes the service of every node, where it is not the algorithm's own.
-    pub(crate) serves: Option<Serves<A>>,
     /// Called with the protocol of every node before its start.
     prepare: Option<fn(&mut A)>,
-    /// Nodes may quiesce after this many idle heartbeats.
-    pub(crate) quiesce_after: Option<u8>,
-    /// The memory limit of every node's replicated log.
-    log_memory: usize,
-    /// How often evicted entries were read back, at all nodes.
-    pub(crate) reads_back: u64,
-    host: Option<host::Host>,
-    /// Timers that have expired, at all nodes.
-    expired: u64,
-    /// None in runs without an operator, in which no node ever has another disk.
-    pub(crate) identities: Option<Identities>,
     /// Called with every node's protocol before its start, with or without quiescence.
     pub(crate) plant: Option<fn(&mut A)>,
-    /// The nodes are replicas on machines that also run other groups.
-    pub(crate) shares_machines: bool,
-    /// The operator has closed the service for maintenance.
-    pub(crate) refuses_calls: bool,
-    /// The highest index that any service has applied.
-    applied: Index,
 }
 
 impl<A: Algorithm> World<A> {
@@ -310,184 +216,145 @@ impl<A: Algorithm> World<A> {
             .iter()
             .map(|node| A::config(&options, founders, node))
             .collect::<Result<Vec<_>, _>>()?;
-        let network = Network::new(
-            members.count(),
-            settings.weather.clone(),
-            Chance::new(seed, purpose::NETWORK),
-        );
+        let count = members.count();
+        let algorithm = (A::CONTRACT, A::HAS_ROSTERS);
+        let (mut processes, mut records) = (Vec::new(), Vec::new());
+        processes.resize_with(count, || None);
+        records.resize_with(count, Records::new);
         Ok(Self {
+            env: Environment::new(algorithm, founders, (seed, members), settings),
             invariants: A::Invariants::new(&config[0]),
-            nodes: members.iter().map(Node::new).collect(),
-            by_node: alloc::vec![Counts::default(); members.count()],
-            members,
-            founders: founders.clone(),
             options,
             node_options: Vec::new(),
             config,
-            settings,
-            network,
-            now: 0,
-            sequence: 0,
-            queue: BinaryHeap::new(),
+            processes,
+            records,
             flights: Vec::new(),
             free: Vec::new(),
-            messages: 0,
             out: Output::default(),
             bytes: Vec::new(),
-            disk_rng: Chance::new(seed, purpose::DISK),
-            snapshot_rng: Chance::new(seed, purpose::SNAPSHOT),
-            transfers: Vec::new(),
-            timer_rng: Chance::new(seed, purpose::TIMER),
-            hash: TraceHash::default(),
-            kinds: Vec::new(),
-            kind_counts: Vec::new(),
-            by_hand: false,
-            serve: true,
             told: None,
-            answers: Vec::new(),
-            counts: Counts::default(),
-            events: 0,
-            loses: (true, true),
-            losses: (0, 0),
-            crashes: None,
-            stopped: Vec::new(),
-            trapped: Vec::new(),
-            shortened: Vec::new(),
-            trace: None,
-            watch: None,
-            serves: None,
             prepare: None,
-            quiesce_after: None,
-            log_memory: read_back::log_memory(seed),
-            reads_back: 0,
-            host: None,
-            expired: 0,
-            identities: None,
             plant: None,
-            shares_machines: false,
-            refuses_calls: false,
-            applied: Index::ZERO,
         })
     }
 
-    pub(crate) fn options_of(&self, place: usize) -> &A::Options {
+    fn options_of(&self, place: usize) -> &A::Options {
         self.node_options.get(place).unwrap_or(&self.options)
     }
 
-    /// Gives each node options of its own, before any node has started.
-    pub(crate) fn set_node_options(&mut self, options: Vec<A::Options>) -> Result<(), String> {
-        let nodes = self.members.iter().zip(&options);
-        let config = nodes.map(|(node, options)| A::config(options, &self.founders, node));
-        self.config = config.collect::<Result<_, _>>()?;
-        self.invariants = A::Invariants::new(&self.config[0]);
-        self.node_options = options;
+    /// Configures a node for its next start, as one of the initial members `founders`.
+    fn configure(&mut self, place: usize, founders: &Members) -> Result<(), String> {
+        let node = self.env.nodes[place].id;
+        self.config[place] = A::config(self.options_of(place), founders, node)?;
         Ok(())
     }
 
-    /// Calls the function that watches the world, if there is one.
-    fn watched(&mut self, place: usize) {
-        if let Some(mut watch) = self.watch.take() {
-            watch(self, self.nodes[place].id);
-            self.watch = Some(watch);
+    /// Gives each node its own options, before any node has started.
+    pub(crate) fn set_node_options(&mut self, options: Vec<A::Options>) -> Result<(), String> {
+        self.node_options = options;
+        let founders = self.env.founders.clone();
+        for place in 0..self.config.len() {
+            self.configure(place, &founders)?;
         }
+        self.invariants = A::Invariants::new(&self.config[0]);
+        Ok(())
     }
 
-    /// The trace so far, where it is kept.
+    /// The trace so far, if one is kept.
     #[must_use]
     pub fn trace(&self) -> &[TraceEvent] {
-        self.trace.as_deref().unwrap_or_default()
+        self.env.trace.as_deref().unwrap_or_default()
     }
 
     /// The members of the cluster.
     #[must_use]
     pub const fn members(&self) -> &Members {
-        &self.members
+        &self.env.members
     }
 
     /// Whether a node can handle inputs: it is neither down nor paused.
     #[must_use]
     pub fn is_running(&self, node: NodeId) -> bool {
-        let place = self.members.position(node);
-        place.is_some_and(|place| self.nodes[place].is_running())
+        let place = self.env.members.position(node);
+        place.is_some_and(|place| self.env.nodes[place].is_running())
     }
 
     /// The world's time.
     #[must_use]
     pub fn now(&self) -> Time {
-        Time::from_nanos(self.now)
+        self.env.now()
     }
 
     /// A hash of everything that happened so far.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
-        self.hash.finish()
+        self.env.trace_hash()
     }
 
     /// Exact counts so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.counts
+        self.env.counts
     }
 
     /// How many timers have expired so far, at all nodes.
     #[must_use]
     pub const fn expired(&self) -> u64 {
-        self.expired
+        self.env.expired
     }
 
     /// The counts of one node's messages, syncs and records. Zero for a non-member.
     #[must_use]
     pub fn counts_of(&self, node: NodeId) -> Counts {
-        let place = self.members.position(node);
-        place.map_or(Counts::default(), |place| self.by_node[place])
+        let place = self.env.members.position(node);
+        place.map_or(Counts::default(), |place| self.env.by_node[place])
     }
 
     /// Drops messages from `from` to `to` until [`mend`](Self::mend) is called. Has no effect on
     /// non-members.
     pub fn cut(&mut self, from: NodeId, to: NodeId) {
         if let Some((from, to)) = self.link(from, to) {
-            self.network.close(from, to);
+            self.env.network.close(from, to);
         }
     }
 
     /// Undoes one [`cut`](Self::cut).
     pub fn mend(&mut self, from: NodeId, to: NodeId) {
         if let Some((from, to)) = self.link(from, to) {
-            self.network.open(from, to);
+            self.env.network.open(from, to);
         }
     }
 
     /// Messages from `from` to `to` take this much longer than the configured delay.
     pub fn distance(&mut self, from: NodeId, to: NodeId, more: Duration) {
         if let Some((from, to)) = self.link(from, to) {
-            self.network.lengthen(from, to, more.as_nanos() as u64);
+            self.env.network.lengthen(from, to, more.as_nanos() as u64);
         }
     }
 
-    /// The durations of timers are drawn from `chance` from now on.
-    pub(crate) fn draw_timers(&mut self, chance: Chance) {
-        self.timer_rng = chance;
-    }
-
     fn link(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
-        Some((self.members.position(from)?, self.members.position(to)?))
+        Some((
+            self.env.members.position(from)?,
+            self.env.members.position(to)?,
+        ))
     }
 
     /// Takes the responses to clients since the last call, each with its node and call.
     pub fn take_answers(&mut self) -> Vec<(NodeId, CallId, Answer)> {
-        core::mem::take(&mut self.answers)
+        core::mem::take(&mut self.env.answers)
     }
 
     /// The number of messages of a kind that were sent, including those to self.
     #[must_use]
     pub fn sent_of(&self, kind: &str) -> u64 {
-        let known = self.kinds.iter().position(|known| *known == kind);
-        known.map_or(0, |known| self.kind_counts[known])
+        let known = self.env.kinds.iter().position(|known| *known == kind);
+        known.map_or(0, |known| self.env.kind_counts[known])
     }
 
     /// From now on services get no events; they are kept for [`take_told`](Self::take_told).
     pub fn observe(&mut self) {
-        self.serve = false;
+        self.env.serve = false;
         self.told = Some(Vec::new());
     }
 
@@ -500,49 +367,29 @@ impl<A: Algorithm> World<A> {
     /// A node's protocol; `None` while it is down.
     #[must_use]
     pub fn protocol(&self, node: NodeId) -> Option<&A> {
-        let place = self.members.position(node)?;
-        self.nodes[place]
-            .process
-            .as_ref()
-            .map(|process| &process.protocol)
+        let place = self.env.members.position(node)?;
+        Some(&self.processes[place].as_ref()?.protocol)
     }
 
     /// The records on a node's disk, oldest first, and whether each is synced.
     pub fn records(&self, node: NodeId) -> impl Iterator<Item = (Lsn, &A::Record, bool)> {
-        let disk = self
-            .members
-            .position(node)
-            .map(|place| &self.nodes[place].disk);
-        disk.into_iter().flat_map(|disk| {
-            let synced = disk.synced();
-            disk.iter()
-                .map(move |(lsn, record)| (lsn, record, lsn <= synced))
+        let place = self.env.members.position(node);
+        place.into_iter().flat_map(|place| {
+            let synced = self.env.nodes[place].disk.synced();
+            let records = self.records[place].iter();
+            records.map(move |(lsn, record)| (lsn, record, lsn <= synced))
         })
     }
 
     /// Makes [`step`](Self::step) return [`Step::Called`] with `what` at `at`.
     pub fn call_at(&mut self, at: Time, what: u64) {
-        self.push(at.as_nanos(), Due::Call(what));
+        self.env.call_at(at, what);
     }
 
-    fn push(&mut self, at: u64, due: Due) {
-        self.sequence += 1;
-        self.queue.push(Entry {
-            at,
-            sequence: self.sequence,
-            due,
-        });
-    }
-
-    pub(crate) fn note(&mut self, place: Option<usize>, what: impl FnOnce() -> What) {
-        if let Some(trace) = &mut self.trace {
-            let node = place.map_or(NodeId(0), |place| self.nodes[place].id);
-            trace.push(TraceEvent {
-                at: Time::from_nanos(self.now),
-                node,
-                what: what(),
-            });
-        }
+    /// The time of the next event.
+    #[must_use]
+    pub fn next(&self) -> Option<Time> {
+        self.env.next()
     }
 
     /// Advances to the next event.
@@ -550,61 +397,44 @@ impl<A: Algorithm> World<A> {
     /// # Errors
     /// The property that it violates.
     pub fn step(&mut self) -> Result<Step, Violation> {
-        let Some(Entry { at, due, .. }) = self.queue.pop() else {
-            return Ok(Step::Idle);
-        };
-        debug_assert!(at >= self.now, "time runs backwards");
-        self.now = at;
-        self.events += 1;
-        self.hash.write_u64(at);
-        match due {
-            Due::Arrive(flight) => {
-                if let Some(flight) = self.take_flight(flight) {
-                    self.arrive(flight)?;
-                }
-            }
-            Due::Run { node, life } => {
-                let node = usize::from(node);
-                if self.nodes[node].life == life {
-                    self.nodes[node].due = false;
-                    self.run(node)?;
-                }
-            }
-            Due::Timers { node, life } => {
-                let node = usize::from(node);
-                if self.nodes[node].life == life && self.nodes[node].armed == at {
-                    self.nodes[node].armed = u64::MAX;
-                    self.ready(node)?;
-                }
-            }
-            Due::Synced { node, life, upto } => {
-                let node = usize::from(node);
-                if self.nodes[node].life == life {
-                    self.sync_ended(node, Lsn(upto))?;
-                }
-            }
-            Due::Lazy { node, life } => {
-                let node = usize::from(node);
-                if self.nodes[node].life == life {
-                    self.nodes[node].lazy = false;
-                    if self.nodes[node].disk.is_dirty() {
-                        self.start_sync(node);
-                    }
-                }
-            }
-            Due::Snapshot(place) => self.snapshot_due(place)?,
-            Due::Probes => self.exchange_probes()?,
-            Due::Call(what) => {
-                self.hash.write_u64(what);
-                return Ok(Step::Called(what));
-            }
-        }
-        Ok(Step::Event)
+        Driver::new(self, &mut Hooks::default()).step()
     }
 
-    /// The time of the next event.
-    #[must_use]
-    pub fn next(&self) -> Option<Time> {
-        self.queue.peek().map(|entry| Time::from_nanos(entry.at))
+    /// Starts a node from the records on its disk. Returns false if it is already running, its disk
+    /// is damaged, or an operator keeps it down.
+    ///
+    /// # Errors
+    /// A property that these records violate, or a failure to recover from a valid disk.
+    pub fn start(&mut self, place: usize) -> Result<bool, Violation> {
+        Driver::new(self, &mut Hooks::default()).start(place)
+    }
+
+    /// Kills a process. Returns whether it was running.
+    pub fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool {
+        Driver::new(self, &mut Hooks::default()).crash(place, keep)
+    }
+
+    /// A client's call reaches a node now. False when the node is down.
+    ///
+    /// # Errors
+    /// The property that the node's next step violates.
+    pub fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation> {
+        Driver::new(self, &mut Hooks::default()).call(place, call)
+    }
+
+    /// A client no longer waits.
+    ///
+    /// # Errors
+    /// The property that the node's next step violates.
+    pub fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation> {
+        Driver::new(self, &mut Hooks::default()).abandon(place, id)
+    }
+
+    /// Passes an input to a node now. False when it is down.
+    ///
+    /// # Errors
+    /// The property that the node's next step violates.
+    pub fn input(&mut self, place: usize, input: Input<A>) -> Result<bool, Violation> {
+        Driver::new(self, &mut Hooks::default()).input(place, input)
     }
 }

@@ -23,18 +23,22 @@ impl<A: Algorithm> World<A> {
     /// # Errors
     /// If the protocol has evicted an entry that a crash could lose, or has released its record.
     pub(super) fn read_back(&mut self, place: usize) -> Result<bool, Violation> {
-        let node = &mut self.nodes[place];
-        let process = node.process.as_mut();
+        let node = &self.env.nodes[place];
+        let process = self.processes[place].as_mut();
         let Some(eviction) = process.and_then(|process| process.protocol.eviction()) else {
             return Ok(false);
         };
         let Some(mut read) = eviction.wanted() else {
             return Ok(false);
         };
-        for run in node.disk.readable(read.records()).filter_map(A::entries) {
+        let lsns = node.disk.readable(read.records());
+        for run in lsns
+            .map(|lsn| &self.records[place][lsn])
+            .filter_map(A::entries)
+        {
             read.add(run);
         }
-        self.reads_back += 1;
+        self.env.reads_back += 1;
         eviction.load(&read).map_err(|missing| Violation {
             property: "evicted entries are on disk",
             detail: format!("node {}: {missing}", node.id),

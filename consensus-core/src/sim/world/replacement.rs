@@ -1,8 +1,8 @@
 //! What an operator does to disks and processes: destroy, replace, hold down, back up and restore.
 
-use super::{World, admission::Identity};
+use super::{AnyWorld, Environment, admission::Identity};
 use crate::{
-    Algorithm, Boot, DiskId, Index, Input, Invariants, Members, NodeId, Violation,
+    Boot, DiskId, Index, Members, NodeId, Violation,
     admission::OwnDisk,
     contract::replicated_log::{History, Member, Membership},
     fault::FaultKind,
@@ -21,7 +21,7 @@ fn cannot_start(detail: String) -> Violation {
     }
 }
 
-impl<A: Algorithm> World<A> {
+impl dyn AnyWorld + '_ {
     /// Kills a node permanently, unless it gets [another disk](Self::replace_disk).
     pub(crate) fn destroy(&mut self, place: usize) {
         self.crash(place, None);
@@ -54,13 +54,13 @@ impl<A: Algorithm> World<A> {
         let contacts = contacts.iter().copied().filter(|other| *other != node);
         let others = Members::new(self.founders.others(node)).or_else(|_| Members::new(contacts));
         let others = others.map_err(|error| cannot_start(format!("{error}")))?;
-        self.config[place] =
-            A::config(self.options_of(place), &others, node).map_err(cannot_start)?;
+        self.configure(place, &others).map_err(cannot_start)?;
         let starts = self.erase(place);
+        let count = self.nodes.len();
         if let Some(identities) = &mut self.identities {
-            identities.nodes[place] = Identity::new(disk, self.nodes.len());
+            identities.nodes[place] = Identity::new(disk, count);
         }
-        self.invariants.disk_replaced(node);
+        self.report_disk_replaced(node);
         self.note(Some(place), || {
             What::Note(format!("it has a new disk: {disk:?}"))
         });
@@ -74,21 +74,17 @@ impl<A: Algorithm> World<A> {
     fn erase(&mut self, place: usize) -> bool {
         // The machine's faults persist. Groups that share a log keep their LSNs.
         let was_up = self.crash(place, Some(Keep::All));
-        let node = &mut self.nodes[place];
-        node.disk.erase(self.shares_machines);
-        if !self.shares_machines {
+        let env: &mut Environment = self;
+        let node = &mut env.nodes[place];
+        node.disk.erase(env.shares_machines);
+        if !env.shares_machines {
             // The boot number was on the disk.
             node.boot = Boot(0);
-            if let Some(host) = &mut self.host {
+            if let Some(host) = &mut env.host {
                 host.forget(place);
             }
         }
-        // Its messages in flight are lost with its connections.
-        let flights = self.flights.iter_mut().flatten();
-        let of_node = |end: u16| usize::from(end) == place;
-        for flight in flights.filter(|flight| of_node(flight.from) || of_node(flight.to)) {
-            flight.is_void = true;
-        }
+        self.forget_disk(place);
         was_up || !self.shares_machines
     }
 
@@ -97,23 +93,10 @@ impl<A: Algorithm> World<A> {
         let node = self.nodes[place].id;
         for other in (0..self.nodes.len()).filter(|other| *other != place) {
             if self.shares_machines {
-                self.input(other, Input::Unreachable(node))?;
+                self.report_unreachable(other, node)?;
             }
         }
         Ok(())
-    }
-
-    /// Asks a node for a snapshot of its current state, as a backup does.
-    pub(crate) fn back_up(&mut self, place: usize) -> Result<(), Violation> {
-        let node = &mut self.nodes[place];
-        let Some(process) = &mut node.process else {
-            return Ok(());
-        };
-        let now = node.clock.read(self.now);
-        let (service, outbox) = process.service();
-        service.keep_snapshot(now, outbox);
-        self.serviced(place);
-        self.ready(place)
     }
 
     /// A snapshot that holds every entry that any node has applied. A restore from it loses nothing
@@ -136,11 +119,11 @@ impl<A: Algorithm> World<A> {
             voters: voters.collect(),
             ..Membership::default()
         };
-        backup.manifest.epoch = A::own_epoch(backup.manifest.epoch);
+        backup.manifest.epoch = self.own_epoch(backup.manifest.epoch);
         let history = History::of_snapshot(backup.manifest.clone()).founded_by(&members);
-        let Some(records) = A::founded_on(&history) else {
+        if !self.can_restore(&history) {
             return Ok(());
-        };
+        }
         let index = backup.manifest.index;
         self.note(None, || {
             What::Note(format!(
@@ -150,11 +133,11 @@ impl<A: Algorithm> World<A> {
         let mut starting = Vec::new();
         for place in 0..self.nodes.len() {
             let node = self.nodes[place].id;
-            let config = A::config(self.options_of(place), &founders, node);
-            self.config[place] = config.map_err(cannot_start)?;
+            self.configure(place, &founders).map_err(cannot_start)?;
             starting.extend(self.erase(place).then_some(place));
             if founders.contains(node) {
-                self.nodes[place].disk.seed(records.clone(), backup.clone());
+                self.write_restored(place, &history);
+                self.nodes[place].disk.seed(backup.clone());
             }
             if !self.shares_machines {
                 self.nodes[place].is_held = !founders.contains(node);
@@ -165,7 +148,7 @@ impl<A: Algorithm> World<A> {
             identities.bootstrap(&is_initial);
             identities.see(0, index, &members);
         }
-        self.invariants = A::Invariants::new(&self.config[0]);
+        self.reset_invariants();
         self.founders = founders;
         starting
             .into_iter()

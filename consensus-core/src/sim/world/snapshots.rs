@@ -1,14 +1,15 @@
 //! Snapshots in the simulator: stored on the nodes' disks, and transferred separately from the
 //! protocol's messages.
 
-use super::{Due, World};
+use super::{Environment, Processes, environment::Due};
 use crate::{
-    Algorithm, Violation,
+    NodeId, Violation,
     contract::replicated_log::Manifest,
     service::{Chunks, SnapshotOrder, SnapshotReport},
-    sim::{disk::File, may_crash::survives, trace::What},
+    sim::{disk::File, trace::What},
 };
 use alloc::{format, vec::Vec};
+use std::sync::{Mutex, PoisonError};
 
 /// A snapshot that is being written or sent.
 pub(super) struct SnapshotTransfer {
@@ -18,8 +19,8 @@ pub(super) struct SnapshotTransfer {
     lives: (u32, u32),
     file: File,
     /// The unread chunks of a local snapshot. The state keeps changing meanwhile, as on a real
-    /// node.
-    unread: Option<Chunks>,
+    /// node. The mutex is never locked: it only keeps [`World`](super::World) `Sync`.
+    unread: Option<Mutex<Chunks>>,
     /// The number of pieces left to transfer.
     left: u64,
 }
@@ -36,76 +37,128 @@ impl SnapshotTransfer {
 /// The maximum number of pieces per transfer.
 const PIECES: u64 = 12;
 
-impl<A: Algorithm> World<A> {
-    /// Executes a service's snapshot requests.
-    pub(super) fn snapshot_orders(&mut self, place: usize) {
-        let Some(process) = &mut self.nodes[place].process else {
-            return;
-        };
-        for order in core::mem::take(&mut process.outbox.snapshots) {
-            match order {
-                SnapshotOrder::Keep { manifest, chunks } => {
-                    let file = File {
-                        manifest,
-                        chunks: Vec::new(),
-                    };
-                    self.move_snapshot(place, place, file, Some(chunks));
-                }
-                SnapshotOrder::Send { to, manifest, .. } => {
-                    let file = self.nodes[place].disk.file(manifest.id).cloned();
-                    match (self.members.position(to), file) {
-                        (Some(to), Some(File { chunks, .. })) => {
-                            self.move_snapshot(place, to, File { manifest, chunks }, None);
-                        }
-                        _ => self.snapshot_failed(place, to, &manifest),
+/// Executes a service's snapshot requests.
+pub(super) fn execute(nodes: &mut dyn Processes, place: usize, orders: Vec<SnapshotOrder>) {
+    for order in orders {
+        let env = nodes.env();
+        match order {
+            SnapshotOrder::Keep { manifest, chunks } => {
+                let file = File {
+                    manifest,
+                    chunks: Vec::new(),
+                };
+                env.move_snapshot(place, place, file, Some(chunks));
+            }
+            SnapshotOrder::Send { to, manifest, .. } => {
+                let file = env.nodes[place].disk.file(manifest.id).cloned();
+                match (env.members.position(to), file) {
+                    (Some(to), Some(File { chunks, .. })) => {
+                        env.move_snapshot(place, to, File { manifest, chunks }, None);
                     }
+                    _ => fail(nodes, place, to, &manifest),
                 }
-                SnapshotOrder::Open { manifest } => self.open_snapshot(place, manifest),
             }
+            SnapshotOrder::Open { manifest } => open(nodes, place, manifest),
         }
     }
+}
 
-    fn open_snapshot(&mut self, place: usize, manifest: Manifest) {
-        let chunks = match self.nodes[place].disk.file(manifest.id) {
-            Some(file) => file.chunks.clone(),
-            None => panic!(
-                "node {} is told to restore a snapshot at {} that it does not have",
-                self.nodes[place].id, manifest.index
-            ),
-        };
-        let chunks = Chunks::new(chunks);
-        self.report_snapshot(place, SnapshotReport::Opened { manifest, chunks });
+fn open(nodes: &mut dyn Processes, place: usize, manifest: Manifest) {
+    let env = nodes.env();
+    let chunks = match env.nodes[place].disk.file(manifest.id) {
+        Some(file) => file.chunks.clone(),
+        None => panic!(
+            "node {} is told to restore a snapshot at {} that it does not have",
+            env.nodes[place].id, manifest.index
+        ),
+    };
+    let chunks = Chunks::new(chunks);
+    nodes.report_snapshot(place, SnapshotReport::Opened { manifest, chunks });
+}
+
+fn fail(nodes: &mut dyn Processes, place: usize, to: NodeId, manifest: &Manifest) {
+    let report = SnapshotReport::Failed {
+        peer: to,
+        id: manifest.id,
+    };
+    nodes.report_snapshot(place, report);
+}
+
+/// A piece is written, or has arrived at the other end.
+pub(super) fn advance(nodes: &mut dyn Processes, slot: u32) -> Result<(), Violation> {
+    let (env, slot) = (nodes.env(), slot as usize);
+    let Some(mut transfer) = env.transfers[slot].take() else {
+        return Ok(());
+    };
+    let (from, to) = (transfer.from, transfer.to);
+    let alive = |place: usize, life| {
+        let node = &env.nodes[place];
+        node.life == life && node.is_up
+    };
+    if !alive(from, transfer.lives.0) {
+        return Ok(());
     }
-
-    /// Passes a report to a service. Its requests are handled in the node's next batch.
-    fn report_snapshot(&mut self, place: usize, report: SnapshotReport) {
-        let node = &mut self.nodes[place];
-        if let Some(process) = &mut node.process {
-            let now = node.clock.read(self.now);
-            let (service, outbox) = process.service();
-            if survives(&mut self.crashes, || service.snapshot(now, report, outbox)) {
-                self.serviced(place);
-            } else {
-                self.crashed_inside(place);
+    let (source, target) = (env.nodes[from].id, env.nodes[to].id);
+    let is_open = from == to || env.network.is_open(from, to);
+    if !alive(to, transfer.lives.1) || !is_open || !env.are_connected(from, to) {
+        fail(nodes, from, target, &transfer.file.manifest);
+        return nodes.ready(from);
+    }
+    transfer.left -= 1;
+    if let Some(chunks) = transfer.unread.as_mut().map(Mutex::get_mut) {
+        let chunks = chunks.unwrap_or_else(PoisonError::into_inner);
+        let File {
+            manifest,
+            chunks: read,
+        } = &mut transfer.file;
+        let count = if transfer.left > 0 { 1 } else { usize::MAX };
+        read.extend(chunks.take(count));
+        manifest.size = read.iter().map(|chunk| chunk.len() as u64).sum();
+    }
+    let (id, size) = (transfer.file.manifest.id, transfer.file.manifest.size);
+    if transfer.left > 0 {
+        if from != to {
+            let bytes = size / (transfer.left + 1);
+            for (end, peer) in [(from, target), (to, source)] {
+                nodes.report_snapshot(end, SnapshotReport::Progress { peer, id, bytes });
             }
         }
+        let env = nodes.env();
+        env.transfers[slot] = Some(transfer);
+        env.snapshot_later(slot);
+        nodes.ready(from)?;
+        return nodes.ready(to);
     }
+    let manifest = transfer.file.manifest.clone();
+    env.note(Some(to), || {
+        What::Note(format!(
+            "the snapshot at {} of node {source} is complete",
+            manifest.index
+        ))
+    });
+    env.nodes[to].disk.keep_file(transfer.file);
+    let report = if from == to {
+        env.counts.snapshots.0 += 1;
+        SnapshotReport::Kept(manifest)
+    } else {
+        env.counts.snapshots.1 += 1;
+        SnapshotReport::Received {
+            from: source,
+            manifest,
+        }
+    };
+    nodes.report_snapshot(to, report);
+    nodes.ready(to)
+}
 
-    fn snapshot_failed(&mut self, place: usize, to: crate::NodeId, manifest: &Manifest) {
-        let report = SnapshotReport::Failed {
-            peer: to,
-            id: manifest.id,
-        };
-        self.report_snapshot(place, report);
-    }
-
+impl Environment {
     fn move_snapshot(&mut self, from: usize, to: usize, file: File, unread: Option<Chunks>) {
         let transfer = SnapshotTransfer {
             from,
             to,
             lives: (self.nodes[from].life, self.nodes[to].life),
             file,
-            unread,
+            unread: unread.map(Mutex::new),
             left: self.snapshot_rng.within(1..=PIECES),
         };
         let free = self.transfers.iter().position(Option::is_none);
@@ -120,70 +173,5 @@ impl<A: Algorithm> World<A> {
     fn snapshot_later(&mut self, place: usize) {
         let at = self.now + 1 + self.snapshot_rng.exponential(20_000_000);
         self.push(at, Due::Snapshot(place as u32));
-    }
-
-    /// A piece is written, or has arrived at the other end.
-    pub(super) fn snapshot_due(&mut self, place: u32) -> Result<(), Violation> {
-        let slot = place as usize;
-        let Some(mut transfer) = self.transfers[slot].take() else {
-            return Ok(());
-        };
-        let (from, to) = (transfer.from, transfer.to);
-        let alive = |place: usize, life| {
-            let node = &self.nodes[place];
-            node.life == life && node.process.is_some()
-        };
-        if !alive(from, transfer.lives.0) {
-            return Ok(());
-        }
-        let (source, target) = (self.nodes[from].id, self.nodes[to].id);
-        let open = from == to || self.network.is_open(from, to);
-        if !alive(to, transfer.lives.1) || !open || !self.are_connected(from, to) {
-            self.snapshot_failed(from, target, &transfer.file.manifest);
-            return self.ready(from);
-        }
-        transfer.left -= 1;
-        if let Some(chunks) = &mut transfer.unread {
-            let File {
-                manifest,
-                chunks: read,
-            } = &mut transfer.file;
-            let count = if transfer.left > 0 { 1 } else { usize::MAX };
-            read.extend(chunks.take(count));
-            manifest.size = read.iter().map(|chunk| chunk.len() as u64).sum();
-        }
-        let (id, size) = (transfer.file.manifest.id, transfer.file.manifest.size);
-        if transfer.left > 0 {
-            if from != to {
-                let bytes = size / (transfer.left + 1);
-                for (end, peer) in [(from, target), (to, source)] {
-                    self.report_snapshot(end, SnapshotReport::Progress { peer, id, bytes });
-                }
-            }
-            self.transfers[slot] = Some(transfer);
-            self.snapshot_later(slot);
-            self.ready(from)?;
-            return self.ready(to);
-        }
-        let manifest = transfer.file.manifest.clone();
-        self.note(Some(to), || {
-            What::Note(format!(
-                "a snapshot at {} of {source} is whole",
-                manifest.index
-            ))
-        });
-        self.nodes[to].disk.keep_file(transfer.file);
-        let report = if from == to {
-            self.counts.snapshots.0 += 1;
-            SnapshotReport::Kept(manifest)
-        } else {
-            self.counts.snapshots.1 += 1;
-            SnapshotReport::Received {
-                from: source,
-                manifest,
-            }
-        };
-        self.report_snapshot(to, report);
-        self.ready(to)
     }
 }

@@ -48,6 +48,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 self.is_known(&choice)?;
                 match self
                     .world
+                    .typed
                     .in_flight()
                     .iter()
                     .find(|(_, f)| Self::matches(f, &choice))
@@ -60,13 +61,10 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 }
             }
             Expect::Disk { node, holds, text } => {
-                let place = self.place(*node)?;
-                let disk = &self.world.nodes[place].disk;
-                let synced = disk.synced();
-                let records: Vec<_> = disk
-                    .iter()
-                    .filter(|(lsn, _)| *lsn <= synced)
-                    .map(|(_, record)| plain(&format!("{record:?}")))
+                self.place(*node)?;
+                let records: Vec<_> = (self.world.typed.records(*node))
+                    .filter(|(_, _, is_synced)| *is_synced)
+                    .map(|(_, record, _)| plain(&format!("{record:?}")))
                     .collect();
                 let found = records.iter().any(|record| record.contains(text));
                 ensure(
@@ -76,8 +74,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
             Expect::Status { node, text } => {
                 let place = self.place(*node)?;
-                let process = self.world.nodes[place]
-                    .process
+                let process = self.world.typed.processes[place]
                     .as_ref()
                     .ok_or("it is down")?;
                 let status = plain(&format!("{:?}", process.protocol.status()));
@@ -86,7 +83,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             Expect::Up(node, up) => {
                 let place = self.place(*node)?;
                 ensure(
-                    self.world.nodes[place].process.is_some() == *up,
+                    self.world.nodes[place].is_up == *up,
                     "it is not".to_string(),
                 )
             }

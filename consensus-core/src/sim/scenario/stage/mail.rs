@@ -45,7 +45,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         self.is_known(choice)?;
         let mut links = Vec::new();
         let mut found = Vec::new();
-        for (place, flight) in self.world.in_flight() {
+        for (place, flight) in self.world.typed.in_flight() {
             if Self::matches(flight, choice) && !links.contains(&(flight.from, flight.to)) {
                 links.push((flight.from, flight.to));
                 found.push(place);
@@ -54,6 +54,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         if found.is_empty() {
             let under_way: Vec<_> = self
                 .world
+                .typed
                 .in_flight()
                 .iter()
                 .map(|(_, flight)| {
@@ -76,7 +77,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// The message with this ID, as shown in traces and the playground.
     fn numbered(&self, id: u64) -> Result<u32, String> {
-        let all = self.world.in_flight();
+        let all = self.world.typed.in_flight();
         let found = all.iter().find(|(_, flight)| flight.id == id);
         found
             .map(|(place, _)| *place)
@@ -89,7 +90,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         match verb {
             Verb::Deliver => self.deliver(place)?,
             Verb::Drop => self.lose(place),
-            Verb::Duplicate => self.world.double(place),
+            Verb::Duplicate => self.world.typed.double(place),
             Verb::Hold => self.waiting.push(id),
             // Restart the message's delay, as if it had just been sent.
             Verb::Release => self.resent.push((id, self.world.now)),
@@ -115,13 +116,14 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
             Verb::Duplicate => {
                 for place in self.chosen(choice)? {
-                    self.world.double(place);
+                    self.world.typed.double(place);
                 }
             }
             Verb::Drop => {
                 self.chosen(choice)?;
                 let all: Vec<_> = self
                     .world
+                    .typed
                     .in_flight()
                     .iter()
                     .filter(|(_, flight)| Self::matches(flight, choice))
@@ -136,7 +138,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn lose(&mut self, place: u32) {
-        if let Some(flight) = self.world.take_flight(place) {
+        if let Some(flight) = self.world.typed.take_flight(place) {
             self.lost(&flight);
         }
     }
@@ -149,9 +151,12 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn deliver(&mut self, place: u32) -> Result<(), String> {
-        if let Some(flight) = self.world.take_flight(place) {
+        if let Some(flight) = self.world.typed.take_flight(place) {
             self.world.now += 100_000;
-            self.world.arrive(flight).map_err(|e| e.to_string())?;
+            self.world
+                .driver()
+                .arrive(flight)
+                .map_err(|e| e.to_string())?;
         }
         self.settle()
     }
@@ -160,6 +165,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn carry(&mut self, place: u32) -> Result<(), String> {
         let ends = self
             .world
+            .typed
             .in_flight()
             .into_iter()
             .find(|(at, _)| *at == place);
@@ -172,7 +178,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn next_free(&self) -> Vec<u32> {
-        let flights = self.world.in_flight();
+        let flights = self.world.typed.in_flight();
         let free = |f: &Flight<A::Message>| {
             !self.waiting.contains(&f.id) && !self.held.iter().any(|held| Self::matches(f, held))
         };
@@ -209,6 +215,9 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             sent: self.world.now,
             message,
         };
-        self.world.arrive(flight).map_err(|e| e.to_string())
+        self.world
+            .driver()
+            .arrive(flight)
+            .map_err(|e| e.to_string())
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     sim::{
         chance::Chance,
         trace::{self, What},
-        world::{Watch, World, WorldConfig},
+        world::{AnyWorld as _, Hooked, Watch, World, WorldConfig},
     },
 };
 use alloc::{
@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const STEPS: usize = 20_000;
 
 pub(super) struct Stage<A: Algorithm, W> {
-    world: World<A>,
+    world: Hooked<A>,
     words: W,
     /// Sync durations and message delays while time passes.
     pace: Pace,
@@ -131,12 +131,11 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
         }
         let config = WorldConfig::constant(Duration::from_millis(1), Duration::ZERO);
-        let mut world = World::new(1, members, chosen, config)?;
+        let mut world = Hooked::new(World::new(1, members, chosen, config)?);
         world.by_hand = true;
-        world.serve = false;
-        world.told = Some(Vec::new());
+        world.typed.observe();
         world.trace = Some(Vec::new());
-        world.watch = watch;
+        world.hooks.watch = watch;
         world.quiesce_after = quiesce_after;
         world.note(None, || What::Note(line.to_string()));
         let mut stage = Self {
@@ -277,7 +276,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     fn input(&mut self, place: usize, input: Input<A>) -> Result<(), String> {
-        match self.world.input(place, input) {
+        match self.world.driver().input(place, input) {
             Ok(true) => self.settle(),
             Ok(false) => Err(format!(
                 "{} is down",
@@ -311,16 +310,26 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     /// Syncs the disks that sync on their own, and passes new events to the contract.
     fn settle(&mut self) -> Result<(), String> {
         loop {
-            for (node, event) in self.world.told.iter_mut().flat_map(|told| told.drain(..)) {
+            for (node, event) in self
+                .world
+                .typed
+                .told
+                .iter_mut()
+                .flat_map(|told| told.drain(..))
+            {
                 self.words.told(node, &event);
             }
             for (node, request) in self.words.replies() {
                 let place = self.place(node)?;
                 let input = Input::Request(request);
-                self.world.input(place, input).map_err(|e| e.to_string())?;
+                self.world
+                    .driver()
+                    .input(place, input)
+                    .map_err(|e| e.to_string())?;
             }
             if self
                 .world
+                .typed
                 .told
                 .as_ref()
                 .is_some_and(|told| !told.is_empty())
@@ -336,11 +345,12 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     fn sync(&mut self, place: usize) -> Result<bool, String> {
         let node = &mut self.world.nodes[place];
-        if node.process.is_none() || !node.disk.is_dirty() {
+        if !node.is_up || !node.disk.is_dirty() {
             return Ok(false);
         }
         let upto = node.disk.start_sync();
         self.world
+            .driver()
             .sync_ended(place, upto)
             .map_err(|e| e.to_string())?;
         Ok(true)
@@ -357,14 +367,14 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             ));
         }
         let upto = disk.start_sync_up_to(record);
-        let ended = self.world.sync_ended(place, upto);
+        let ended = self.world.driver().sync_ended(place, upto);
         ended.map_err(|e| e.to_string())
     }
 
     fn fail_sync(&mut self, node: NodeId) -> Result<(), String> {
         let place = self.place(node)?;
         let node = &mut self.world.nodes[place];
-        if node.process.is_none() || !node.disk.is_dirty() {
+        if !node.is_up || !node.disk.is_dirty() {
             return Err("there is nothing to sync".to_string());
         }
         node.disk.fails = true;
@@ -372,6 +382,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         self.world.loses = (true, false);
         let upto = self.world.nodes[place].disk.start_sync();
         self.world
+            .driver()
             .sync_ended(place, upto)
             .map_err(|e| e.to_string())?;
         self.words.crashed(self.world.nodes[place].id);

@@ -10,6 +10,7 @@ use crate::{
             step::{Expect, Link, Who},
         },
         trace::{self, What},
+        world::AnyWorld as _,
     },
 };
 use alloc::{
@@ -37,7 +38,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     /// Makes the contract forget a node's state once both its process and its disk are gone.
     pub(super) fn forget_wiped(&mut self, place: usize) {
         let node = &self.world.nodes[place];
-        if node.process.is_none() && node.disk.damage.is_some() {
+        if !node.is_up && node.disk.damage.is_some() {
             self.words.wiped(node.id);
         }
     }
@@ -69,7 +70,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     pub(super) fn tick(&mut self, timer: &str, node: NodeId) -> Result<(), String> {
         let place = self.place(node)?;
-        let Some(process) = &mut self.world.nodes[place].process else {
+        let Some(process) = &mut self.world.typed.processes[place] else {
             return Err("it is down".to_string());
         };
         let set: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
@@ -89,7 +90,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let nodes = self.world.nodes.iter().enumerate();
         nodes
             .filter(|(_, node)| node.paused == 0)
-            .filter_map(|(place, node)| Some((node.process.as_ref()?.next()?, place)))
+            .filter_map(|(place, _)| Some((self.world.next_wake(place)?, place)))
             .min()
     }
 
@@ -107,7 +108,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn expire(&mut self, at: Time, place: usize) -> Result<(), String> {
         self.world.now = self.world.now.max(at.as_nanos());
         let now = self.world.now();
-        let Some(process) = &mut self.world.nodes[place].process else {
+        let Some(process) = &mut self.world.typed.processes[place] else {
             return Ok(());
         };
         match process.timers.pop(now) {
@@ -183,12 +184,12 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let place = self.place(node)?;
         let end = self.world.now() + TIMEOUT;
         for _ in 0..STEPS {
-            let process = self.world.nodes[place].process.as_ref();
+            let process = self.world.typed.processes[place].as_ref();
             let process = process.ok_or("it is down")?;
             if process.protocol.leader() == Some(node) {
                 return Ok(());
             }
-            let timer = process.next();
+            let timer = self.world.next_wake(place);
             match (self.next_free().first(), timer) {
                 (Some(flight), _) => self.carry(*flight)?,
                 (None, Some(at)) if at <= end => self.expire(at, place)?,

@@ -11,7 +11,7 @@ use crate::{
             step::{Link, Syncs, Who},
         },
         trace::What,
-        world::{Flight, World, purpose},
+        world::{AnyWorld as _, Flight, World, purpose},
     },
 };
 use alloc::{
@@ -87,7 +87,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn seed(&mut self, seed: u64) {
         self.pace.seed = seed;
         self.chance = Chance::new(seed, 1);
-        self.world.draw_timers(Chance::new(seed, purpose::TIMER));
+        self.world.timer_rng = Chance::new(seed, purpose::TIMER);
     }
 
     /// When a message arrives.
@@ -102,7 +102,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let syncs = self.pace.syncing.iter().enumerate();
         let syncs = syncs.filter_map(|(place, sync)| Some(((*sync)?.0, Due::Synced(place))));
         let free = self.next_free();
-        let flights = self.world.in_flight().into_iter();
+        let flights = self.world.typed.in_flight().into_iter();
         let arrivals = flights.filter(|(place, _)| free.contains(place));
         let arrivals =
             arrivals.map(|(place, flight)| (self.arrival(flight), Due::Arrives(flight.id, place)));
@@ -120,7 +120,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     /// The arrival times of the messages in flight, if no step intervenes.
     pub(in crate::sim::scenario) fn arrivals(&self) -> Vec<(u64, Option<u64>)> {
         let free = self.next_free();
-        let all = self.world.in_flight().into_iter();
+        let all = self.world.typed.in_flight().into_iter();
         all.map(|(place, flight)| {
             let moves = free.contains(&place);
             (flight.id, moves.then(|| self.arrival(flight)))
@@ -164,13 +164,13 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(in crate::sim::scenario) fn world(&self) -> &World<A> {
-        &self.world
+        &self.world.typed
     }
 
     fn synced(&mut self, place: usize) -> Result<(), String> {
         match self.pace.syncing[place].take() {
             Some((_, upto)) => {
-                let ended = self.world.sync_ended(place, upto);
+                let ended = self.world.driver().sync_ended(place, upto);
                 ended.map_err(|violation| violation.to_string())
             }
             None => Ok(()),
@@ -178,7 +178,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     fn arrives(&mut self, id: u64, place: u32) -> Result<(), String> {
-        let Some(flight) = self.world.take_flight(place) else {
+        let Some(flight) = self.world.typed.take_flight(place) else {
             return Ok(());
         };
         self.resent.retain(|(anew, _)| *anew != id);
@@ -189,7 +189,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             self.lost(&flight);
             return Ok(());
         }
-        let arrived = self.world.arrive(flight);
+        let arrived = self.world.driver().arrive(flight);
         arrived.map_err(|violation| violation.to_string())
     }
 
@@ -199,7 +199,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             let node = &self.world.nodes[*place];
             let is_syncing = self.pace.syncing[*place].is_some();
             let wants = node.disk.is_dirty() && (!self.is_timed || !is_syncing);
-            node.process.is_some()
+            node.is_up
                 && match self.pace.disks[*place] {
                     Syncs::ByHand => false,
                     Syncs::AtOnce => node.disk.is_dirty(),
@@ -286,7 +286,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn pause(&mut self, who: Who) -> Result<(), String> {
         for place in self.places(who)? {
             let node = &mut self.world.nodes[place];
-            if node.process.is_none() || node.paused > 0 {
+            if !node.is_up || node.paused > 0 {
                 return Err("it is not running".to_string());
             }
             node.paused = 1;

@@ -1,0 +1,153 @@
+//! The algorithm that a run tests. Runs reach it through [`Subject`], so that they are compiled once
+//! for all algorithms.
+
+use super::{
+    chance::Chance,
+    process::Serves,
+    run::draw_options,
+    world::{AnyWorld, Hooked, Watch, World, WorldConfig},
+};
+use crate::{Algorithm, Contract, GroupId, Members, Timeouts, fault::FaultKind};
+use alloc::{boxed::Box, format, string::String, vec::Vec};
+use core::time::Duration;
+
+/// The parameters of one world of a run.
+pub(super) struct WorldPlan<'a> {
+    pub(super) seed: u64,
+    /// The initial members.
+    pub(super) founders: &'a Members,
+    /// All nodes.
+    pub(super) members: Members,
+    pub(super) config: WorldConfig,
+    /// Set if the nodes share their machines with other groups.
+    pub(super) group: Option<GroupId>,
+}
+
+/// The consequences of the options that a seed has drawn.
+pub(super) struct Drawn {
+    /// The options as text.
+    pub(super) options: String,
+    /// [`Algorithm::outside`].
+    pub(super) outside: &'static [FaultKind],
+    /// [`Algorithm::harmful_after`].
+    pub(super) harmful_after: Duration,
+    /// [`Algorithm::timeouts`].
+    pub(super) timeouts: Option<Timeouts>,
+}
+
+/// An algorithm with a test's overrides.
+pub(super) trait Subject<'a> {
+    fn contract(&self) -> Contract;
+
+    /// [`Algorithm::EXPECTED`].
+    fn expected(&self) -> &'static [&'static str];
+
+    /// Whether a test's service takes the place of the algorithm's own.
+    fn has_test_service(&self) -> bool;
+
+    /// Draws the options that the methods below use.
+    fn draw(&mut self, seed: u64, founders: &Members) -> Drawn;
+
+    /// [`Algorithm::needed`].
+    fn needed(&self, members: &Members) -> usize;
+
+    /// A world whose nodes are all down. With `mixing`, each node draws its own options from it.
+    ///
+    /// # Errors
+    /// If the options are invalid for the initial members.
+    fn world(
+        &mut self,
+        plan: WorldPlan<'_>,
+        mixing: Option<&mut Chance>,
+    ) -> Result<Box<dyn AnyWorld + 'a>, String>;
+}
+
+/// The [`Subject`] for the algorithm `A`.
+pub(super) struct Typed<'a, A: Algorithm> {
+    options: A::Options,
+    /// Changes the options that the seed has drawn.
+    adjust: &'a dyn Fn(&mut A::Options),
+    pub(super) serves: Option<Serves<A>>,
+    /// If set, hosts send liveness probes, and each protocol is passed to this function.
+    pub(super) prepare: Option<fn(&mut A)>,
+    /// Is called with each protocol before its start, without liveness probes.
+    pub(super) plant: Option<fn(&mut A)>,
+    /// Observes the only world of a run.
+    pub(super) watch: Option<Watch<A>>,
+    /// Returns the observer of a group's world.
+    pub(super) watch_group: Option<&'a dyn Fn(GroupId) -> Watch<A>>,
+}
+
+impl<'a, A: Algorithm> Typed<'a, A> {
+    pub(super) fn new(adjust: &'a dyn Fn(&mut A::Options)) -> Self {
+        Self {
+            options: A::Options::default(),
+            adjust,
+            serves: None,
+            prepare: None,
+            plant: None,
+            watch: None,
+            watch_group: None,
+        }
+    }
+}
+
+impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
+    fn contract(&self) -> Contract {
+        A::CONTRACT
+    }
+
+    fn expected(&self) -> &'static [&'static str] {
+        A::EXPECTED
+    }
+
+    fn has_test_service(&self) -> bool {
+        self.serves.is_some()
+    }
+
+    fn draw(&mut self, seed: u64, founders: &Members) -> Drawn {
+        self.options = draw_options::<A>(seed, founders);
+        (self.adjust)(&mut self.options);
+        Drawn {
+            options: format!("{:?}", self.options),
+            outside: A::outside(&self.options),
+            harmful_after: A::harmful_after(&self.options),
+            timeouts: A::timeouts(&self.options),
+        }
+    }
+
+    fn needed(&self, members: &Members) -> usize {
+        A::needed(&self.options, members)
+    }
+
+    fn world(
+        &mut self,
+        plan: WorldPlan<'_>,
+        mixing: Option<&mut Chance>,
+    ) -> Result<Box<dyn AnyWorld + 'a>, String> {
+        let (count, options) = (plan.members.count(), self.options.clone());
+        let nodes = (plan.seed, plan.members);
+        let mut world = World::founded_by(plan.founders, nodes, options, plan.config)?;
+        world.env.shares_machines = plan.group.is_some();
+        world.plant = self.plant;
+        if let Some(prepare) = self.prepare {
+            world.host(prepare);
+        }
+        if let Some(chance) = mixing {
+            let mut all = Vec::new();
+            for _ in 0..count {
+                let mut own = A::draw_for_node(&self.options, &mut |range| chance.within(range));
+                (self.adjust)(&mut own);
+                all.push(own);
+            }
+            world.set_node_options(all)?;
+        }
+        let mut world = Box::new(Hooked::new(world));
+        world.hooks.serves = self.serves.take();
+        world.hooks.watch = match (plan.group, self.watch_group) {
+            (Some(group), Some(watch)) => Some(watch(group)),
+            _ => self.watch.take(),
+        };
+        Ok(world)
+    }
+}

@@ -1,0 +1,245 @@
+//! Interfaces to a world whose algorithm is not named, for code that is compiled only once.
+
+use super::{Driver, Environment, Hooks, Step, World};
+use crate::{
+    Algorithm, Contract, Epoch, Input, Invariants, Lsn, Members, NodeId, Time, Violation,
+    admission::Roster,
+    contract::replicated_log::History,
+    service::{Call, CallId, Manage, SnapshotReport},
+    sim::disk::Keep,
+};
+use alloc::{string::String, vec::Vec};
+use core::ops::{Deref, DerefMut};
+
+/// The processes of a world, as snapshot transfers need them.
+pub(crate) trait Processes {
+    fn env(&mut self) -> &mut Environment;
+
+    /// The node has work. It runs now, or a little later if it gathers inputs or is slow.
+    fn ready(&mut self, place: usize) -> Result<(), Violation>;
+
+    /// Passes a report to a service. Its requests are handled in the node's next batch.
+    fn report_snapshot(&mut self, place: usize, report: SnapshotReport);
+}
+
+/// A world as faults, clients and operators act on it. Methods that [`World`] has too do the same.
+pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
+    fn step(&mut self) -> Result<Step, Violation>;
+
+    fn start(&mut self, place: usize) -> Result<bool, Violation>;
+
+    fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool;
+
+    fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation>;
+
+    fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation>;
+
+    /// Delivers an operator's request to a node. A node that is down never responds.
+    fn manage(&mut self, place: usize, id: CallId, what: Manage) -> Result<(), Violation>;
+
+    /// Whether the node's service says that this call only reads.
+    fn only_reads(&mut self, place: usize, call: &Call) -> bool;
+
+    /// Resumes a paused process; its overdue timers expire now.
+    fn resume(&mut self, place: usize) -> Result<(), Violation>;
+
+    /// Changes the rate of a node's clock, in millionths.
+    fn skew(&mut self, place: usize, rate: u64);
+
+    /// The node's records up to `upto` have become durable.
+    fn synced(&mut self, place: usize, upto: Lsn) -> Result<(), Violation>;
+
+    /// Tells the node at `place`, if it is up, that `node` is unreachable.
+    fn report_unreachable(&mut self, place: usize, node: NodeId) -> Result<(), Violation>;
+
+    /// Asks a node for a snapshot of its current state, as a backup does.
+    fn back_up(&mut self, place: usize) -> Result<(), Violation>;
+
+    /// The leader according to the node at `place`.
+    fn leader_at(&self, place: usize) -> Option<NodeId>;
+
+    /// The current rosters of a node, with current committed indexes. Empty while it is down.
+    fn rosters(&self, place: usize) -> Vec<Roster>;
+
+    /// How many of `voters` are a quorum.
+    fn quorum(&self, voters: &Members) -> usize;
+
+    /// The algorithm's invariants, and how often each was checked.
+    fn checks(&self) -> (&'static [&'static str], &[u64]);
+
+    /// Configures a node for its next start, with the initial members `founders`.
+    fn configure(&mut self, place: usize, founders: &Members) -> Result<(), String>;
+
+    /// Drops the records of a disk that was erased. The node's messages in flight are lost with
+    /// its connections.
+    fn forget_disk(&mut self, place: usize);
+
+    /// Tells the invariants that a node has an empty disk.
+    fn report_disk_replaced(&mut self, node: NodeId);
+
+    /// Replaces the invariants with those of a new group.
+    fn reset_invariants(&mut self);
+
+    /// [`Algorithm::own_epoch`].
+    fn own_epoch(&self, epoch: Epoch) -> Epoch;
+
+    /// Whether the algorithm can bootstrap a group from `history`.
+    fn can_restore(&self, history: &History) -> bool;
+
+    /// Writes the records with which a group that is bootstrapped from `history` begins.
+    fn write_restored(&mut self, place: usize, history: &History);
+}
+
+/// A world that owns its hooks.
+pub(crate) struct Hooked<A: Algorithm> {
+    pub(crate) typed: World<A>,
+    pub(crate) hooks: Hooks<A>,
+}
+
+impl<A: Algorithm> Hooked<A> {
+    pub(crate) fn new(typed: World<A>) -> Self {
+        let hooks = Hooks::default();
+        Self { typed, hooks }
+    }
+
+    pub(crate) const fn driver(&mut self) -> Driver<'_, A> {
+        Driver::new(&mut self.typed, &mut self.hooks)
+    }
+
+    /// The next time, on a node's clock, at which a timer expires or the service is due.
+    pub(crate) fn next_wake(&self, place: usize) -> Option<Time> {
+        self.hooks.next_wake(&self.typed, place)
+    }
+}
+
+impl<A: Algorithm> Deref for Hooked<A> {
+    type Target = Environment;
+
+    fn deref(&self) -> &Environment {
+        &self.typed.env
+    }
+}
+
+impl<A: Algorithm> DerefMut for Hooked<A> {
+    fn deref_mut(&mut self) -> &mut Environment {
+        &mut self.typed.env
+    }
+}
+
+impl<A: Algorithm> AnyWorld for Hooked<A> {
+    fn step(&mut self) -> Result<Step, Violation> {
+        self.driver().step()
+    }
+
+    fn start(&mut self, place: usize) -> Result<bool, Violation> {
+        self.driver().start(place)
+    }
+
+    fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool {
+        self.driver().crash(place, keep)
+    }
+
+    fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation> {
+        self.driver().call(place, call)
+    }
+
+    fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation> {
+        self.driver().abandon(place, id)
+    }
+
+    fn manage(&mut self, place: usize, id: CallId, what: Manage) -> Result<(), Violation> {
+        self.driver().manage(place, id, what)
+    }
+
+    fn only_reads(&mut self, place: usize, call: &Call) -> bool {
+        let mut driver = self.driver();
+        let serving = driver.serving(place);
+        serving.is_some_and(|it| it.service.only_reads(call))
+    }
+
+    fn resume(&mut self, place: usize) -> Result<(), Violation> {
+        let node = &mut self.nodes[place];
+        node.paused = node.paused.saturating_sub(1);
+        self.driver().ready(place)
+    }
+
+    fn skew(&mut self, place: usize, rate: u64) {
+        let now = self.now;
+        self.nodes[place].clock.skew(now, rate);
+        self.nodes[place].armed = u64::MAX;
+        self.driver().arm(place);
+    }
+
+    fn synced(&mut self, place: usize, upto: Lsn) -> Result<(), Violation> {
+        self.driver().synced(place, upto)
+    }
+
+    fn report_unreachable(&mut self, place: usize, node: NodeId) -> Result<(), Violation> {
+        let input = Input::Unreachable(node);
+        self.driver().input(place, input).map(drop)
+    }
+
+    fn back_up(&mut self, place: usize) -> Result<(), Violation> {
+        let mut driver = self.driver();
+        let Some(it) = driver.serving(place) else {
+            return Ok(());
+        };
+        it.service.keep_snapshot(it.now, it.outbox);
+        driver.serviced(place);
+        driver.ready(place)
+    }
+
+    fn leader_at(&self, place: usize) -> Option<NodeId> {
+        self.typed.processes[place].as_ref()?.protocol.leader()
+    }
+
+    fn rosters(&self, place: usize) -> Vec<Roster> {
+        self.typed.rosters(place)
+    }
+
+    fn quorum(&self, voters: &Members) -> usize {
+        match A::CONTRACT {
+            Contract::ReplicatedLog => A::needed(self.typed.options_of(0), voters),
+            _ => crate::majority(voters.count()),
+        }
+    }
+
+    fn checks(&self) -> (&'static [&'static str], &[u64]) {
+        (A::Invariants::PROPERTIES, self.typed.invariants.judged())
+    }
+
+    fn configure(&mut self, place: usize, founders: &Members) -> Result<(), String> {
+        self.typed.configure(place, founders)
+    }
+
+    fn forget_disk(&mut self, place: usize) {
+        let world = &mut self.typed;
+        world.records[place].trim(&world.env.nodes[place].disk);
+        for flight in world.flights.iter_mut().flatten() {
+            flight.is_void |= [flight.from, flight.to].contains(&(place as u16));
+        }
+    }
+
+    fn report_disk_replaced(&mut self, node: NodeId) {
+        self.typed.invariants.disk_replaced(node);
+    }
+
+    fn reset_invariants(&mut self) {
+        self.typed.invariants = A::Invariants::new(&self.typed.config[0]);
+    }
+
+    fn own_epoch(&self, epoch: Epoch) -> Epoch {
+        A::own_epoch(epoch)
+    }
+
+    fn can_restore(&self, history: &History) -> bool {
+        A::founded_on(history).is_some()
+    }
+
+    fn write_restored(&mut self, place: usize, history: &History) {
+        for record in A::founded_on(history).unwrap_or_default() {
+            self.nodes[place].disk.append();
+            self.typed.records[place].push(record);
+        }
+    }
+}

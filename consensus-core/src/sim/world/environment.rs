@@ -1,0 +1,241 @@
+//! The part of a simulated world that is the same for every algorithm: time, the event queue, the
+//! network, and the machines with their clocks and disks.
+
+use super::{Counts, Identities, WorldConfig, host::Host, purpose, read_back, snapshots};
+use crate::{
+    Contract, Index, Members, NodeId, Time,
+    fault::FaultKind,
+    service::{Answer, CallId},
+    sim::{
+        chance::{Chance, TraceHash},
+        network::Network,
+        process::Node,
+        trace::{TraceEvent, What},
+    },
+};
+use alloc::{collections::BinaryHeap, vec, vec::Vec};
+use core::{cmp::Ordering, hash::Hasher as _};
+
+/// An event that is due. Small, because the queue is the hot path.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Due {
+    /// The message in this slot arrives.
+    Arrive(u32),
+    /// A node starts a batch.
+    Run { node: u16, life: u32 },
+    /// Timers of a node may have expired.
+    Timers { node: u16, life: u32 },
+    /// A sync has ended.
+    Synced { node: u16, life: u32, upto: u64 },
+    /// A sync begins for records that no output waits for.
+    Lazy { node: u16, life: u32 },
+    /// The snapshot transfer in this slot advances.
+    Snapshot(u32),
+    /// Hosts send liveness probes, and report silent nodes.
+    Probes,
+    /// A call that [`World::call_at`](super::World::call_at) requested.
+    Call(u64),
+}
+
+struct Entry {
+    at: u64,
+    sequence: u64,
+    due: Due,
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.sequence == other.sequence
+    }
+}
+impl Eq for Entry {}
+impl PartialOrd for Entry {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl Ord for Entry {
+    /// Reversed for the max-heap: the earliest entry first, with ties in scheduling order.
+    fn cmp(&self, other: &Self) -> Ordering {
+        (other.at, other.sequence).cmp(&(self.at, self.sequence))
+    }
+}
+
+/// Everything in a [`World`](super::World) that does not depend on the algorithm's types.
+pub(crate) struct Environment {
+    pub(crate) contract: Contract,
+    /// [`Algorithm::HAS_ROSTERS`](crate::Algorithm::HAS_ROSTERS).
+    pub(crate) has_rosters: bool,
+    pub(crate) members: Members,
+    /// The initial members.
+    pub(crate) founders: Members,
+    pub(crate) settings: WorldConfig,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) network: Network,
+    pub(crate) now: u64,
+    sequence: u64,
+    queue: BinaryHeap<Entry>,
+    /// The ID of the last message.
+    pub(super) messages: u64,
+    pub(super) disk_rng: Chance,
+    pub(super) snapshot_rng: Chance,
+    pub(super) transfers: Vec<Option<snapshots::SnapshotTransfer>>,
+    /// Draws the durations of timers.
+    pub(crate) timer_rng: Chance,
+    pub(super) hash: TraceHash,
+    /// Names of message kinds seen so far.
+    pub(crate) kinds: Vec<&'static str>,
+    /// How many were sent of each.
+    pub(super) kind_counts: Vec<u64>,
+    /// Manual mode: the scenario delivers each message, sync and timer explicitly.
+    pub(crate) by_hand: bool,
+    /// Events are passed to the services. Otherwise they are only recorded.
+    pub(super) serve: bool,
+    /// Responses to clients that have not been taken yet.
+    pub(crate) answers: Vec<(NodeId, CallId, Answer)>,
+    pub(crate) counts: Counts,
+    /// The same for each node, without snapshots.
+    pub(super) by_node: Vec<Counts>,
+    pub(crate) events: u64,
+    /// Whether a crash may lose unsynced records, and whether it may tear them.
+    pub(crate) loses: (bool, bool),
+    /// How often a crash has lost records, and torn them.
+    pub(crate) losses: (u64, u64),
+    /// Decides on crashes at the points that a state machine marks. `None` disables them.
+    pub(crate) crashes: Option<Chance>,
+    /// Nodes that stopped because a sync failed or their state machine crashed. Drained by the run.
+    pub(crate) stopped: Vec<(usize, FaultKind)>,
+    /// Nodes that meet the condition of a waiting fault. Drained by the run.
+    pub(crate) trapped: Vec<usize>,
+    /// Nodes whose disks have dropped old records. Drained by the run.
+    pub(crate) shortened: Vec<usize>,
+    pub(crate) trace: Option<Vec<TraceEvent>>,
+    /// Nodes may quiesce after this many idle heartbeats.
+    pub(crate) quiesce_after: Option<u8>,
+    /// The memory limit of every node's replicated log.
+    pub(super) log_memory: usize,
+    /// How often evicted entries were read back, at all nodes.
+    pub(crate) reads_back: u64,
+    pub(super) host: Option<Host>,
+    /// Timers that have expired, at all nodes.
+    pub(super) expired: u64,
+    /// None in runs without an operator, in which no node ever has another disk.
+    pub(crate) identities: Option<Identities>,
+    /// The nodes are replicas on machines that also run other groups.
+    pub(crate) shares_machines: bool,
+    /// The operator has closed the service for maintenance.
+    pub(crate) refuses_calls: bool,
+    /// The highest index that any service has applied.
+    pub(super) applied: Index,
+}
+
+impl Environment {
+    /// A cluster whose nodes are all down.
+    pub(super) fn new(
+        (contract, has_rosters): (Contract, bool),
+        founders: &Members,
+        (seed, members): (u64, Members),
+        settings: WorldConfig,
+    ) -> Self {
+        let network = Network::new(
+            members.count(),
+            settings.weather.clone(),
+            Chance::new(seed, purpose::NETWORK),
+        );
+        Self {
+            contract,
+            has_rosters,
+            nodes: members.iter().map(Node::new).collect(),
+            by_node: vec![Counts::default(); members.count()],
+            members,
+            founders: founders.clone(),
+            settings,
+            network,
+            now: 0,
+            sequence: 0,
+            queue: BinaryHeap::new(),
+            messages: 0,
+            disk_rng: Chance::new(seed, purpose::DISK),
+            snapshot_rng: Chance::new(seed, purpose::SNAPSHOT),
+            transfers: Vec::new(),
+            timer_rng: Chance::new(seed, purpose::TIMER),
+            hash: TraceHash::default(),
+            kinds: Vec::new(),
+            kind_counts: Vec::new(),
+            by_hand: false,
+            serve: true,
+            answers: Vec::new(),
+            counts: Counts::default(),
+            events: 0,
+            loses: (true, true),
+            losses: (0, 0),
+            crashes: None,
+            stopped: Vec::new(),
+            trapped: Vec::new(),
+            shortened: Vec::new(),
+            trace: None,
+            quiesce_after: None,
+            log_memory: read_back::log_memory(seed),
+            reads_back: 0,
+            host: None,
+            expired: 0,
+            identities: None,
+            shares_machines: false,
+            refuses_calls: false,
+            applied: Index::ZERO,
+        }
+    }
+
+    pub(crate) fn now(&self) -> Time {
+        Time::from_nanos(self.now)
+    }
+
+    /// The time of the next event.
+    pub(crate) fn next(&self) -> Option<Time> {
+        self.queue.peek().map(|entry| Time::from_nanos(entry.at))
+    }
+
+    pub(crate) fn trace_hash(&self) -> u64 {
+        self.hash.finish()
+    }
+
+    pub(crate) fn call_at(&mut self, at: Time, what: u64) {
+        self.push(at.as_nanos(), Due::Call(what));
+    }
+
+    pub(super) fn push(&mut self, at: u64, due: Due) {
+        self.sequence += 1;
+        self.queue.push(Entry {
+            at,
+            sequence: self.sequence,
+            due,
+        });
+    }
+
+    /// Advances the time to the next event, and returns that event.
+    pub(super) fn pop(&mut self) -> Option<Due> {
+        let Entry { at, due, .. } = self.queue.pop()?;
+        debug_assert!(at >= self.now, "time runs backwards");
+        self.now = at;
+        self.events += 1;
+        self.hash.write_u64(at);
+        Some(due)
+    }
+
+    /// Appends to the trace, if one is kept.
+    #[inline]
+    pub(crate) fn note(&mut self, place: Option<usize>, what: impl FnOnce() -> What) {
+        if self.trace.is_some() {
+            self.append_to_trace(place, what());
+        }
+    }
+
+    #[inline(never)]
+    fn append_to_trace(&mut self, place: Option<usize>, what: What) {
+        let node = place.map_or(NodeId(0), |place| self.nodes[place].id);
+        let at = self.now();
+        if let Some(trace) = &mut self.trace {
+            trace.push(TraceEvent { at, node, what });
+        }
+    }
+}
