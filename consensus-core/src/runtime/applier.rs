@@ -127,61 +127,30 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// Executes the service's snapshot orders. Must run before the service gets any other input.
     fn execute_snapshot_orders(&mut self, now: Time) {
         for order in mem::take(&mut self.outbox.snapshots) {
-            let keeper = self.snapshots.as_ref().map(|snapshots| &snapshots.keeper);
-            let report = match (order, keeper) {
-                (SnapshotOrder::Keep { manifest, chunks }, Some(keeper)) => {
-                    keeper.keep(manifest, chunks);
-                    continue;
-                }
-                (
-                    SnapshotOrder::Send {
-                        to,
-                        epoch,
-                        manifest,
-                    },
-                    Some(keeper),
-                ) => {
-                    keeper.send(to, epoch, manifest);
-                    continue;
-                }
-                (SnapshotOrder::Open { manifest }, Some(keeper)) => match keeper.open(&manifest) {
-                    Ok(chunks) => {
-                        if let Some(snapshots) = &self.snapshots {
-                            snapshots.reports.note_size(manifest.size);
+            let failure = match submit(order, self.snapshots.as_ref()) {
+                Ok(None) => None,
+                Ok(Some(report @ SnapshotReport::Opened { .. })) => {
+                    let mut report = Some(report);
+                    let restored = restore(&mut || {
+                        if let Some(report) = report.take() {
+                            self.service.snapshot(now, report, &mut self.outbox);
                         }
-                        let report = SnapshotReport::Opened { manifest, chunks };
-                        let restored = caught(|| {
-                            set_aside(|| self.service.snapshot(now, report, &mut self.outbox));
-                        });
-                        if let Err(reason) = restored {
-                            self.broken = Some(Broken::Now(NodeError::Restore { reason }));
-                            return;
-                        }
-                        if let Some(reason) = self.service.failure().map(String::from) {
-                            self.broken = Some(Broken::Now(NodeError::State { reason }));
-                            return;
-                        }
-                        continue;
-                    }
-                    Err(reason) => {
-                        self.broken = Some(Broken::Now(NodeError::Restore { reason }));
-                        return;
-                    }
-                },
-                (SnapshotOrder::Keep { manifest, .. }, None) => {
-                    SnapshotReport::NotKept(manifest.id)
+                    });
+                    restored.err().or_else(|| {
+                        let reason = self.service.failure()?.into();
+                        Some(NodeError::State { reason })
+                    })
                 }
-                (SnapshotOrder::Send { to, manifest, .. }, None) => SnapshotReport::Failed {
-                    peer: to,
-                    id: manifest.id,
-                },
-                (SnapshotOrder::Open { .. }, None) => {
-                    let reason = "this node has no snapshot store".into();
-                    self.broken = Some(Broken::Now(NodeError::Restore { reason }));
-                    return;
+                Ok(Some(report)) => {
+                    self.service.snapshot(now, report, &mut self.outbox);
+                    None
                 }
+                Err(reason) => Some(NodeError::Restore { reason }),
             };
-            self.service.snapshot(now, report, &mut self.outbox);
+            if let Some(error) = failure {
+                self.broken = Some(Broken::Now(error));
+                return;
+            }
         }
     }
 
@@ -391,9 +360,51 @@ enum Broken {
     Reported,
 }
 
-/// Runs application code, and returns the message of any panic as the error.
-fn caught(work: impl FnOnce()) -> Result<(), String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(&*panic))
+/// Passes a service's order to the snapshot keeper. Returns the report for the service, unless the
+/// keeper will send it later.
+///
+/// # Errors
+/// Why a snapshot cannot be opened.
+fn submit(
+    order: SnapshotOrder,
+    snapshots: Option<&Snapshots>,
+) -> Result<Option<SnapshotReport>, String> {
+    Ok(match (order, snapshots) {
+        (SnapshotOrder::Keep { manifest, chunks }, Some(snapshots)) => {
+            snapshots.keeper.keep(manifest, chunks);
+            None
+        }
+        (
+            SnapshotOrder::Send {
+                to,
+                epoch,
+                manifest,
+            },
+            Some(snapshots),
+        ) => {
+            snapshots.keeper.send(to, epoch, manifest);
+            None
+        }
+        (SnapshotOrder::Open { manifest }, Some(snapshots)) => {
+            let chunks = snapshots.keeper.open(&manifest)?;
+            snapshots.reports.note_size(manifest.size);
+            Some(SnapshotReport::Opened { manifest, chunks })
+        }
+        (SnapshotOrder::Keep { manifest, .. }, None) => Some(SnapshotReport::NotKept(manifest.id)),
+        (SnapshotOrder::Send { to, manifest, .. }, None) => Some(SnapshotReport::Failed {
+            peer: to,
+            id: manifest.id,
+        }),
+        (SnapshotOrder::Open { .. }, None) => return Err("this node has no snapshot store".into()),
+    })
+}
+
+/// Runs the application's restore, which may block or panic.
+fn restore(work: &mut dyn FnMut()) -> Result<(), NodeError> {
+    catch_unwind(AssertUnwindSafe(|| set_aside(work))).map_err(|panic| {
+        let reason = panic_message(&*panic);
+        NodeError::Restore { reason }
+    })
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {

@@ -1,14 +1,16 @@
 //! Publishes a node's status, and logs events about its leader, disk and application.
 
 use super::{
+    housekeeping::Housekeeping,
     pump::{Application, Pump},
     stats::Status,
     transport::Transport,
 };
-use crate::{Algorithm, NodeId, Time};
+use crate::{Algorithm, Epoch, GroupId, NodeId, Time};
 use alloc::{
     format,
     string::{String, ToString as _},
+    vec::Vec,
 };
 use core::{mem, time::Duration};
 
@@ -29,35 +31,87 @@ fn election_reason(me: NodeId, before: Option<NodeId>, is_lost: impl Fn(NodeId) 
     }
 }
 
-impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
-    /// Logs a leader change, and a disk stall that may have made this node step down.
-    pub(super) fn log_leader(&self, now: Time) {
-        let (before, leader) = (self.housekeeping.leader, self.protocol.leader());
-        if before == leader {
-            return;
-        }
-        let group = self.records.reports.group().0;
-        let me = self.outbound.node;
-        let waits = self.disk_waits(now);
-        if before == Some(me) && waits >= DISK_HANGS {
+// Log statements expand to much code, so they are kept out of the generic `Pump`.
+
+/// A change of the leader that a node knows.
+struct LeaderChange {
+    group: GroupId,
+    me: NodeId,
+    leader: Option<NodeId>,
+    epoch: Option<Epoch>,
+    /// How long the oldest forced write has waited.
+    disk_waits: Duration,
+}
+
+impl LeaderChange {
+    fn log(&self, before: &Housekeeping, round_trips: &dyn Fn() -> Vec<(NodeId, Duration)>) {
+        let (group, me, waits) = (self.group.0, self.me, self.disk_waits);
+        if before.leader == Some(me) && waits >= DISK_HANGS {
             tracing::warn!(
                 group,
                 "this node is no longer the leader: a disk write has been pending for {waits:?}"
             );
         }
-        let epoch = self.protocol.view().map(|view| view.epoch.to_string());
-        let epoch = epoch.unwrap_or_default();
-        match leader {
+        let epoch = self
+            .epoch
+            .map(|epoch| epoch.to_string())
+            .unwrap_or_default();
+        match self.leader {
             Some(leader) if leader == me => {
-                let connected = self.outbound.transport.round_trips();
+                let connected = round_trips();
                 // Some transports do not report round trips.
                 let is_lost =
                     |node| !connected.is_empty() && connected.iter().all(|(peer, _)| *peer != node);
-                let why = election_reason(me, self.housekeeping.led, is_lost);
+                let why = election_reason(me, before.led, is_lost);
                 tracing::info!(group, epoch, "this node leads: {why}");
             }
             Some(leader) => tracing::info!(group, epoch, "node {leader} leads"),
             None => tracing::info!(group, epoch, "no leader is known"),
+        }
+    }
+}
+
+fn log_hung_service(GroupId(group): GroupId, applied: u64, busy: Duration, lacks_thread: bool) {
+    if lacks_thread {
+        tracing::error!(
+            group,
+            applied,
+            "the application has waited for a thread for {busy:?}, because other groups occupy all blocking threads of \
+             the tokio runtime: stop this process, and allow more threads with \
+             `max_blocking_threads`"
+        );
+    } else {
+        tracing::error!(
+            group,
+            applied,
+            "the application has worked on one batch of commands for {busy:?}; while it hangs, stop this node, \
+             so that another one leads"
+        );
+    }
+}
+
+fn log_new_warning(GroupId(group): GroupId, warning: Option<&str>) {
+    match warning {
+        Some(warning) => tracing::warn!(group, "{warning}"),
+        None => tracing::info!(group, "the problem in this node's last warning is resolved"),
+    }
+}
+
+impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
+    /// Logs a leader change, and a disk stall that may have made this node step down.
+    pub(super) fn log_leader(&self, now: Time) {
+        let leader = self.protocol.leader();
+        if self.housekeeping.leader != leader {
+            let change = LeaderChange {
+                group: self.records.reports.group(),
+                me: self.outbound.node,
+                leader,
+                epoch: self.protocol.view().map(|view| view.epoch),
+                disk_waits: self.disk_waits(now),
+            };
+            change.log(&self.housekeeping, &|| {
+                self.outbound.transport.round_trips()
+            });
         }
     }
 
@@ -73,23 +127,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let leads = self.protocol.leader() == Some(self.outbound.node);
         let hangs = leads && busy >= SERVICE_HANGS;
         if hangs && !self.housekeeping.service_hangs {
-            let (group, applied) = (self.records.reports.group().0, self.counters.applied.get());
-            if channel.lacks_thread() {
-                tracing::error!(
-                    group,
-                    applied,
-                    "the application has waited for a thread for {busy:?}, because other groups occupy all blocking threads of \
-                     the tokio runtime: stop this process, and allow more threads with \
-                     `max_blocking_threads`"
-                );
-            } else {
-                tracing::error!(
-                    group,
-                    applied,
-                    "the application has worked on one batch of commands for {busy:?}; while it hangs, stop this node, \
-                     so that another one leads"
-                );
-            }
+            let (group, applied) = (self.records.reports.group(), self.counters.applied.get());
+            log_hung_service(group, applied, busy, channel.lacks_thread());
         }
         self.housekeeping.service_hangs = hangs;
     }
@@ -97,15 +136,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Logs the protocol's warning for the operator whenever it changes.
     pub(super) fn log_warning(&mut self) {
         let warning = self.protocol.warning();
-        if warning == self.housekeeping.warned {
-            return;
+        if warning != self.housekeeping.warned {
+            log_new_warning(self.records.reports.group(), warning.as_deref());
+            self.housekeeping.warned = warning;
         }
-        let group = self.records.reports.group().0;
-        match &warning {
-            Some(warning) => tracing::warn!(group, "{warning}"),
-            None => tracing::info!(group, "the problem in this node's last warning is resolved"),
-        }
-        self.housekeeping.warned = warning;
     }
 
     /// How long the oldest forced write has waited.

@@ -127,32 +127,17 @@ impl<A: Algorithm> Drop for Closing<A> {
     }
 }
 
-/// The result of one iteration of the loop.
-enum Turn {
-    /// A batch was handled, and more input may be waiting.
-    Worked,
-    /// There was no input.
-    Idle,
-    /// The shutdown is complete.
-    Done,
-}
-
-impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
-    /// Runs until the node is stopped or fails. `self` is boxed because the future would otherwise
-    /// hold two copies of it.
-    pub(super) async fn run(mut self: Box<Self>) -> Result<(), NodeError> {
-        // Closes the inbox and the call queue on every exit path, including a panic.
-        let closing = Closing::new(&self);
-        let ended = self.run_to_the_end().await;
-        drop(closing);
-        let Self {
-            application,
-            records,
-            calls,
-            ..
-        } = *self;
+/// Waits for the task of the `service`, if it has one, and closes the disk. Returns the first
+/// failure. Boxed, so that it is compiled once and not for each protocol.
+fn shut_down(
+    ended: Result<(), NodeError>,
+    service: Option<JoinHandle<()>>,
+    records: Records,
+    calls: &Calls,
+) -> Pin<Box<dyn Future<Output = Result<(), NodeError>> + Send + '_>> {
+    Box::pin(async move {
         let mut hangs = false;
-        if let Application::Apart(_, task) = application {
+        if let Some(task) = service {
             match timeout(SERVICE_STOP_TIMEOUT, task).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(NodeError::Panicked { task: "service" }),
@@ -183,6 +168,38 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         reports
             .failure()
             .map_or(Ok(()), |failure| Err(failure.into()))
+    })
+}
+
+/// The result of one iteration of the loop.
+enum Turn {
+    /// A batch was handled, and more input may be waiting.
+    Worked,
+    /// There was no input.
+    Idle,
+    /// The shutdown is complete.
+    Done,
+}
+
+impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
+    /// Runs until the node is stopped or fails. `self` is boxed because the future would otherwise
+    /// hold two copies of it.
+    pub(super) async fn run(mut self: Box<Self>) -> Result<(), NodeError> {
+        // Closes the inbox and the call queue on every exit path, including a panic.
+        let closing = Closing::new(&self);
+        let ended = self.run_to_the_end().await;
+        drop(closing);
+        let Self {
+            application,
+            records,
+            calls,
+            ..
+        } = *self;
+        let service = match application {
+            Application::Together(_) => None,
+            Application::Apart(_, task) => Some(task),
+        };
+        shut_down(ended, service, records, &calls).await
     }
 
     async fn run_to_the_end(&mut self) -> Result<(), NodeError> {

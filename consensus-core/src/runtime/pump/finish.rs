@@ -2,7 +2,7 @@
 
 use super::{Application, Pump};
 use crate::{Algorithm, GroupId, Lsn, Time, Wire, rest, runtime::Transport, storage::Append};
-use core::mem;
+use core::{fmt, mem};
 use std::sync::atomic::Ordering::SeqCst;
 
 /// When the service runs on the pump's task, one in this many batches of events is timed.
@@ -10,6 +10,11 @@ const SAMPLE: u64 = 16;
 /// An append holds at most this many bytes plus one record. Groups that share a disk take turns in
 /// units of one append.
 const APPEND_BYTES: usize = 2 << 20;
+
+#[cold]
+fn warn(text: &dyn fmt::Display) {
+    tracing::warn!("{text}");
+}
 
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Ends a batch: sends the messages that the gate lets through, passes records to the disk and
@@ -65,7 +70,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.effects.has_timers() && self.timeout_scaler.is_due(now) {
             let measured = self.outbound.transport.round_trips();
             if let Some(too_short) = self.timeout_scaler.measure(now, &measured) {
-                tracing::warn!("{too_short}");
+                warn(&too_short);
             }
         }
         for (timer, after) in self.effects.take_timers() {
