@@ -1,13 +1,13 @@
 //! Passes the name of the Cargo profile and the compiler's version to the crate, for reports.
-//! Sets `cfg(shares_generics)` as `consensus-node-core` does, for `ready_made`.
+//! Sets `cfg(precompiles)` as `consensus-node-core` does, for `ready_made`.
 
 use std::{env, path::PathBuf, process::Command};
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(shares_generics)");
-    if !matches!(env::var("OPT_LEVEL").as_deref(), Ok("2" | "3")) {
-        println!("cargo::rustc-cfg=shares_generics");
+    println!("cargo::rustc-check-cfg=cfg(precompiles)");
+    if env::var("OPT_LEVEL").expect("cargo sets it") != "3" {
+        println!("cargo::rustc-cfg=precompiles");
     }
     // Cargo has no variable for it, but the profile names the directory: `…/PROFILE/build/…`.
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));

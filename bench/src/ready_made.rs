@@ -115,8 +115,8 @@ mod instances {
 
     /// References every instance. Never called.
     pub fn compile() {
-        // Above `opt-level = 1` no other crate could link them: see `build.rs`.
-        if const { cfg!(shares_generics) } {
+        // `cargo bench` enables the feature too, and needs none of them: see `build.rs`.
+        if const { cfg!(precompiles) } {
             Shipped::each(&mut Compile);
             PlacedVisitor::visit::<OverRaft>(&mut Compile, Default::default());
             PlacedVisitor::visit::<OverShards>(&mut Compile, Default::default());

@@ -126,6 +126,8 @@ impl<H: Hosting> Protocol for Replicated<H> {
         })
     }
 
+    // Never inlined, so that dependent crates link this instance instead of compiling their own.
+    #[inline(never)]
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Start => {
@@ -158,6 +160,7 @@ impl<H: Hosting> Protocol for Replicated<H> {
         }
     }
 
+    #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.own.flush(now, &Self::OWN, effects);
         self.spread_own(now, effects);

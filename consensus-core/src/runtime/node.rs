@@ -238,6 +238,8 @@ pub struct Context<'a> {
 ///
 /// # Panics
 /// Outside a tokio runtime.
+// Never inlined, so that an unoptimised program links the instance of an optimised dependency.
+#[inline(never)]
 pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     mut parts: NodeParts<A, T>,
     mut service: Box<dyn Service<A> + Send>,

@@ -148,6 +148,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         })
     }
 
+    // Never inlined, so that dependent crates link this instance instead of compiling their own.
+    #[inline(never)]
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Start => self.each(now, &Input::Start, effects),
@@ -167,6 +169,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         }
     }
 
+    #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
         let shards: Vec<NodeId> = self.shards.keys().copied().collect();
         let mut released = None;

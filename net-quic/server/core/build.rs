@@ -1,11 +1,10 @@
-//! Sets `cfg(shares_generics)` if dependent crates can link this crate's instances of generic
-//! functions. Otherwise `compiled` would spend a minute on instances that no program uses.
+//! Sets `cfg(precompiles)` unless the profile optimises the programs themselves, as `bench` and
+//! `measure` do. There, `compiled` would spend a minute on instances that no benchmark uses.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(shares_generics)");
-    let level = std::env::var("OPT_LEVEL").expect("cargo sets it");
-    if !matches!(level.as_str(), "2" | "3") {
-        println!("cargo::rustc-cfg=shares_generics");
+    println!("cargo::rustc-check-cfg=cfg(precompiles)");
+    if std::env::var("OPT_LEVEL").expect("cargo sets it") != "3" {
+        println!("cargo::rustc-cfg=precompiles");
     }
 }

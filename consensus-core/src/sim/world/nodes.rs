@@ -270,7 +270,9 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         }
     }
 
-    /// Runs batches until nothing is left to do at this time.
+    /// Runs batches until nothing is left to do at this time. Never inlined, so that an unoptimised
+    /// program links the instance of an optimised dependency.
+    #[inline(never)]
     fn run(&mut self, place: usize) -> Result<(), Violation> {
         loop {
             let World { env, processes, .. } = &mut *self.world;

@@ -1,12 +1,12 @@
 //! Nodes, compiled here once for each algorithm of this repository.
 //!
 //! The commands of `consensus-node` and `xtask` run once each, so they are built without
-//! optimisation, in a quarter of the time. Up to `opt-level = 1`, rustc links an instance of a
-//! generic function from a dependency instead of compiling it again. A node that is started through
+//! optimisation, in a quarter of the time. If a generic function is `#[inline(never)]`, rustc links a
+//! dependency's instance of it instead of compiling it again. A node that is started through
 //! [`start`] or [`start_replica`] therefore runs the optimised code of this crate.
 //!
-//! The same rule is why this is a crate of its own. It must not depend on an unoptimised crate such
-//! as `clap`, or nodes would call that crate's instances of `Vec::push` and `AtomicU64::load`.
+//! Below `opt-level = 2`, rustc shares all other instances too. This crate would then call those of
+//! its unoptimised dependencies, even of `Vec::push` and `AtomicU64::load`, instead of inlining them.
 
 use consensus_core::{Contract, runtime::Runnable};
 use net_quic::node::{self, Host, ReplicaSettings, RunningNode, Settings, StartError};
@@ -38,7 +38,7 @@ pub fn start_replica<A: Runnable>(host: &Host, settings: ReplicaSettings<A>) -> 
 }
 
 /// Behind a feature, because programs that use only `bench` need none of these instances.
-#[cfg(all(feature = "instances", shares_generics, not(test)))]
+#[cfg(all(feature = "instances", precompiles, not(test)))]
 mod instances {
     use super::*;
     use crate::{
@@ -65,6 +65,6 @@ mod instances {
         Compile.visit::<OverShards>();
     }
 }
-#[cfg(all(feature = "instances", shares_generics, not(test)))]
+#[cfg(all(feature = "instances", precompiles, not(test)))]
 #[doc(hidden)]
 pub use instances::compile;
