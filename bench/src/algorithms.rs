@@ -3,7 +3,10 @@
 
 use crate::harness::{AtomicCommitLoad, Load, LogLoad, RegisterLoad};
 use consensus_core::{Algorithm, runtime::Runnable};
-use consensus_node_core::{placement, registry};
+use consensus_node_core::{
+    placement,
+    registry::{self, FirstNamed},
+};
 use std::marker::PhantomData;
 
 pub use placement::{Coordinator, LogChoices, PlacedVisitor, has_election_timeout};
@@ -37,40 +40,22 @@ pub trait Registry: 'static {
     /// Their names.
     #[must_use]
     fn names() -> Vec<&'static str> {
-        struct Names(Vec<&'static str>);
-        impl Visitor for Names {
-            fn visit<A: Runnable, L: Load<A>>(&mut self) {
-                self.0.push(A::NAME);
-            }
-        }
-        let mut names = Names(Vec::new());
-        Self::each(&mut names);
-        names.0
+        registry::names_of(|names| Self::each(&mut WithoutLoad(names)))
     }
 
-    /// Visits the algorithm called `name`; false when there is none. If two have the same name, visits the
-    /// first.
+    /// Visits the first algorithm called `name`. Returns false if there is none.
     fn named(name: &str, visitor: &mut impl Visitor) -> bool {
-        struct One<'a, V> {
-            name: &'a str,
-            visitor: &'a mut V,
-            found: bool,
+        let mut first = FirstNamed::new(name, visitor);
+        Self::each(&mut first);
+        first.is_found()
+    }
+}
+
+impl<V: Visitor> Visitor for FirstNamed<'_, V> {
+    fn visit<A: Runnable, L: Load<A>>(&mut self) {
+        if let Some(visitor) = self.select(A::NAME) {
+            visitor.visit::<A, L>();
         }
-        impl<V: Visitor> Visitor for One<'_, V> {
-            fn visit<A: Runnable, L: Load<A>>(&mut self) {
-                if A::NAME == self.name && !self.found {
-                    self.found = true;
-                    self.visitor.visit::<A, L>();
-                }
-            }
-        }
-        let mut one = One {
-            name,
-            visitor,
-            found: false,
-        };
-        Self::each(&mut one);
-        one.found
     }
 }
 
@@ -96,14 +81,7 @@ macro_rules! algorithms {
     };
 }
 
-// The same algorithms as `registry::Shipped`, each with its load.
-algorithms! {
-    paxos::Paxos, RegisterLoad;
-    multipaxos::MultiPaxos, LogLoad;
-    raft::Raft, LogLoad;
-    twophase::TwoPhase, AtomicCommitLoad;
-    threephase::ThreePhase, AtomicCommitLoad;
-}
+consensus_node_core::shipped_algorithms!(algorithms);
 
 /// As [`placed_with`], with a snapshot every `snapshot_bytes` of commands.
 pub fn placed<R: Registry>(

@@ -16,41 +16,85 @@ pub trait Registry: 'static {
     /// Their names.
     #[must_use]
     fn names() -> Vec<&'static str> {
-        struct Names(Vec<&'static str>);
-        impl Visitor for Names {
-            fn visit<A: Runnable>(&mut self) {
-                self.0.push(A::NAME);
-            }
-        }
-        let mut names = Names(Vec::new());
-        Self::each(&mut names);
-        names.0
+        names_of(Self::each)
     }
 
-    /// Visits the algorithm called `name`; false when there is none. If two have the same name, visits the
-    /// first.
+    /// Visits the first algorithm called `name`. Returns false if there is none.
     fn named(name: &str, visitor: &mut impl Visitor) -> bool {
-        struct One<'a, V> {
-            name: &'a str,
-            visitor: &'a mut V,
-            found: bool,
-        }
-        impl<V: Visitor> Visitor for One<'_, V> {
-            fn visit<A: Runnable>(&mut self) {
-                if A::NAME == self.name && !self.found {
-                    self.found = true;
-                    self.visitor.visit::<A>();
-                }
-            }
-        }
-        let mut one = One {
-            name,
-            visitor,
-            found: false,
-        };
-        Self::each(&mut one);
-        one.found
+        let mut first = FirstNamed::new(name, visitor);
+        Self::each(&mut first);
+        first.is_found()
     }
+}
+
+/// Collects the names of the algorithms that it visits.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Names(Vec<&'static str>);
+
+impl Visitor for Names {
+    fn visit<A: Runnable>(&mut self) {
+        self.0.push(A::NAME);
+    }
+}
+
+/// The names of the algorithms that `each` visits.
+#[doc(hidden)]
+pub fn names_of(each: impl FnOnce(&mut Names)) -> Vec<&'static str> {
+    let mut names = Names(Vec::new());
+    each(&mut names);
+    names.0
+}
+
+/// Restricts a visitor to the first algorithm with a given name.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct FirstNamed<'a, V> {
+    /// `None` once the algorithm has been found.
+    name: Option<&'a str>,
+    visitor: &'a mut V,
+}
+
+impl<'a, V> FirstNamed<'a, V> {
+    pub const fn new(name: &'a str, visitor: &'a mut V) -> Self {
+        let name = Some(name);
+        Self { name, visitor }
+    }
+
+    /// The visitor, if it is to visit the algorithm called `name`.
+    pub fn select(&mut self, name: &str) -> Option<&mut V> {
+        self.name.take_if(|wanted| *wanted == name)?;
+        Some(self.visitor)
+    }
+
+    #[must_use]
+    pub const fn is_found(&self) -> bool {
+        self.name.is_none()
+    }
+}
+
+impl<V: Visitor> Visitor for FirstNamed<'_, V> {
+    fn visit<A: Runnable>(&mut self) {
+        if let Some(visitor) = self.select(A::NAME) {
+            visitor.visit::<A>();
+        }
+    }
+}
+
+/// The only list of this repository's algorithms. Passes them to the macro `$with`, each with the
+/// name of its load in `bench::harness`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! shipped_algorithms {
+    ($with:ident) => {
+        $with! {
+            paxos::Paxos, RegisterLoad;
+            multipaxos::MultiPaxos, LogLoad;
+            raft::Raft, LogLoad;
+            twophase::TwoPhase, AtomicCommitLoad;
+            threephase::ThreePhase, AtomicCommitLoad;
+        }
+    };
 }
 
 /// The algorithms of this repository.
@@ -60,10 +104,11 @@ pub enum Shipped {}
 
 impl Registry for Shipped {
     fn each(visitor: &mut impl Visitor) {
-        visitor.visit::<paxos::Paxos>();
-        visitor.visit::<multipaxos::MultiPaxos>();
-        visitor.visit::<raft::Raft>();
-        visitor.visit::<twophase::TwoPhase>();
-        visitor.visit::<threephase::ThreePhase>();
+        macro_rules! visit {
+            ($($algorithm:ty, $load:ident;)+) => {
+                $(visitor.visit::<$algorithm>();)+
+            };
+        }
+        shipped_algorithms!(visit);
     }
 }
