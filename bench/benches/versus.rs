@@ -1,9 +1,8 @@
 //! Ends `cargo bench` with the algorithms side by side. Measures nothing itself.
 
-#[allow(dead_code, reason = "this program starts no session")]
-#[path = "settings/session.rs"]
-mod session;
+mod launcher;
 
+use launcher::session;
 use std::time::SystemTime;
 
 fn main() {
@@ -13,5 +12,5 @@ fn main() {
         }
         SystemTime::UNIX_EPOCH
     });
-    session::print_tables(since);
+    launcher::print_tables(since);
 }

@@ -159,7 +159,7 @@ fn every_paper_that_comments_cite_is_listed() {
 #[test]
 fn the_manual_explains_every_group_of_benchmarks() {
     let page = fs::read_to_string(root().join("docs/measuring.md")).expect("it is there");
-    let benches = fs::read_dir(root().join("bench/benches")).expect("it is there");
+    let benches = fs::read_dir(root().join("bench/benches/programs")).expect("it is there");
     let files = benches.flatten().map(|entry| entry.path());
     let mut groups = 0;
     for file in files.filter(|path| path.is_file()) {

@@ -1,25 +1,31 @@
 //! Settings of all benchmarks: short enough that the whole set ends within ten minutes, and such that
 //! `--quick`, filters and saved baselines work as in any Criterion program.
 
-#![allow(dead_code, reason = "each benchmark takes its part")]
+#![allow(dead_code, reason = "each program uses a part")]
 
-mod session;
 mod virtual_time;
 
 pub(crate) use virtual_time::VirtualTime;
 
 use criterion::{Criterion, measurement::Measurement};
-use std::time::{Duration, SystemTime};
+use std::{env, path::PathBuf, process::ExitCode, time::Duration};
 
-/// Runs groups of benchmarks as `criterion_main!` does, then prints their results side by side.
-pub(crate) fn run(groups: &[fn()]) {
-    let started = SystemTime::now();
-    session::join();
-    for group in groups {
-        group();
-    }
-    Criterion::default().configure_from_args().final_summary();
-    session::print_tables(started);
+/// Runs the group of benchmarks that the launcher names.
+pub(crate) fn run(groups: &[(&str, fn())]) -> ExitCode {
+    let name = env::var("BENCH_GROUP").unwrap_or_default();
+    let Some((_, group)) = groups.iter().find(|(known, _)| *known == name) else {
+        eprintln!("error: this program is started by the benchmarks; run `cargo bench`");
+        return ExitCode::from(2);
+    };
+    group();
+    ExitCode::SUCCESS
+}
+
+/// A directory for temporary files, inside Cargo's target directory.
+pub(crate) fn temporary_directory() -> PathBuf {
+    env::var_os("BENCH_TMPDIR")
+        .expect("the launcher sets it")
+        .into()
 }
 
 /// For benchmarks that measure real time.

@@ -1,6 +1,5 @@
 //! Tells the results of this `cargo bench` from those that earlier invocations have saved.
 
-use bench::report::benchmarks;
 use std::{
     env, fs,
     os::unix::process::parent_id,
@@ -33,21 +32,4 @@ pub(crate) fn join() {
 pub(crate) fn is_measuring() -> bool {
     let has = |flag: &str| env::args_os().any(|argument| argument == flag);
     has("--bench") && !has("--test") && !has("--list")
-}
-
-/// Prints the results that Criterion has saved since a given time.
-pub(crate) fn print_tables(since: SystemTime) {
-    if is_measuring() {
-        print!("{}", benchmarks::tables(&criterion_directory(), since));
-    }
-}
-
-/// Follows Criterion's own choice, which it does not export.
-fn criterion_directory() -> PathBuf {
-    if let Some(home) = env::var_os("CRITERION_HOME") {
-        return home.into();
-    }
-    let built_in = || Path::new(env!("CARGO_TARGET_TMPDIR")).join("..");
-    let target = env::var_os("CARGO_TARGET_DIR").map_or_else(built_in, PathBuf::from);
-    target.join("criterion")
 }

@@ -1,0 +1,67 @@
+//! Starts the programs that contain the benchmarks.
+//!
+//! Fat LTO optimises Criterion, tokio and the protocols again for every program that links them.
+//! The benchmarks are therefore in two programs of similar size, which build in parallel, and each
+//! target of `cargo bench` only starts its groups there. A launcher must use no crate but `std`.
+
+#![allow(dead_code, reason = "each launcher uses a part")]
+
+pub(crate) mod session;
+
+use std::{
+    env,
+    process::{self, Command},
+    time::SystemTime,
+};
+
+/// The program with the benchmarks that use no socket and no file.
+pub(crate) const IN_MEMORY: &str = env!("CARGO_BIN_EXE_bench-in-memory");
+/// The program with the other benchmarks.
+pub(crate) const WITH_IO: &str = env!("CARGO_BIN_EXE_bench-with-io");
+
+/// Runs a group of benchmarks with this process's arguments. Exits if it fails.
+pub(crate) fn run(program: &str, group: &str) {
+    wait_for(&mut command(program, group));
+}
+
+/// Runs groups of benchmarks, then prints their results side by side.
+pub(crate) fn compare(groups: &[(&str, &str)]) {
+    let started = SystemTime::now();
+    session::join();
+    for (program, group) in groups {
+        run(program, group);
+    }
+    print_tables(started);
+}
+
+/// Prints the results that Criterion has saved since a given time.
+pub(crate) fn print_tables(since: SystemTime) {
+    if session::is_measuring() {
+        let since = since.duration_since(SystemTime::UNIX_EPOCH);
+        let nanos = since.unwrap_or_default().as_nanos();
+        wait_for(command(IN_MEMORY, "tables").env("BENCH_SINCE", nanos.to_string()));
+    }
+}
+
+fn command(program: &str, group: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .args(env::args_os().skip(1))
+        .env("BENCH_GROUP", group)
+        .env("BENCH_TMPDIR", env!("CARGO_TARGET_TMPDIR"));
+    command
+}
+
+fn wait_for(command: &mut Command) {
+    let program = command.get_program().display().to_string();
+    match command.status() {
+        Ok(status) if status.success() => return,
+        Ok(status) => match status.code() {
+            // The program has printed the cause.
+            Some(code) => process::exit(code),
+            None => eprintln!("error: {program} failed: {status}"),
+        },
+        Err(error) => eprintln!("error: cannot start {program}: {error}"),
+    }
+    process::exit(1);
+}
