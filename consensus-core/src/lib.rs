@@ -224,7 +224,7 @@ pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 #[doc(no_inline)]
 pub use apps::{bank, kv};
 // A type alias would warn, but has no constructor: `Aside(value)` would no longer compile.
-#[doc(hidden)]
+#[doc(no_inline)]
 pub use ignored_in_eq::IgnoredInEq as Aside;
 #[doc(no_inline)]
 pub use service::replicated_log::session;

@@ -8,5 +8,5 @@ use crate::cluster_dir;
 pub type Site = cluster_dir::ClusterDir;
 
 // A type alias would warn, but `use net_quic::site::SiteError::Io` would no longer compile.
-#[doc(hidden)]
+#[doc(no_inline)]
 pub use crate::cluster_dir::ClusterDirError as SiteError;

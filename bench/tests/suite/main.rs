@@ -21,6 +21,7 @@ mod quiescent_shards;
 mod ready;
 mod real_nodes;
 mod released_directories;
+mod released_api;
 mod replicated;
 mod shutdown;
 mod support;

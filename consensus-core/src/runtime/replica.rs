@@ -16,9 +16,12 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::{fmt, task::Waker};
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicUsize, Ordering::SeqCst},
+use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
 };
 use tokio::sync::{mpsc, watch};
 
@@ -178,6 +181,11 @@ pub struct Replica<S> {
     readiness: Readiness,
     sessions_max: Arc<AtomicUsize>,
 }
+
+// As in release 0.1.0. Only the senders of pending responses lack these traits, and a panic cannot
+// leave them inconsistent.
+impl<S: UnwindSafe> UnwindSafe for Replica<S> {}
+impl<S: RefUnwindSafe> RefUnwindSafe for Replica<S> {}
 
 impl<S> fmt::Debug for Replica<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -13,7 +13,7 @@ mod time;
 pub use commit::{CommitProtocol, first};
 pub use node::Node;
 // Not marked deprecated, because a deprecated re-export of a trait produces no warning.
-#[doc(hidden)]
+#[doc(no_inline)]
 pub use CommitProtocol as ByHand;
 
 use crate::{Algorithm, Input, Invariants, Members, NodeId, Time, Violation};
