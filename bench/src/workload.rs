@@ -59,7 +59,7 @@ pub enum WorkloadError {
     #[error("payload of {0} bytes is too small: values are unique, which takes {IDENTITY} bytes")]
     Payload(usize),
     /// The rate is not a positive number.
-    #[error("rate {0} must be a positive number of operations a second")]
+    #[error("rate {0} must be a positive number of operations per second")]
     Rate(f64),
 }
 

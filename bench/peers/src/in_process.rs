@@ -96,7 +96,7 @@ fn medians(clients: usize) -> Vec<f64> {
 /// Prints the table.
 pub(crate) fn show() {
     let heads = CLIENTS.map(|clients| format!("{clients} clients"));
-    let mut table = table("operations a second, in process", heads);
+    let mut table = table("operations per second, in process", heads);
     let columns: Vec<Vec<f64>> = CLIENTS.into_iter().map(medians).collect();
     for (row, (name, ours, _)) in CONTENDERS.iter().enumerate() {
         let cells = columns.iter().map(|column| {

@@ -198,7 +198,7 @@ where
                 0
             }
             replicated_log::Event::Rejected { reason, .. } => {
-                panic!("a steady leader without failures refused: {reason:?}")
+                panic!("a steady leader without failures rejected a request: {reason:?}")
             }
             _ => 0,
         }

@@ -236,7 +236,7 @@ fn is_committed(answer: &Answer) -> Result<bool, String> {
             Ok(bank::Outcome::Holdings { .. }) | Err(_) => {}
         }
     }
-    Err(format!("a transfer was answered {answer:?}"))
+    Err(format!("a transfer got the response {answer:?}"))
 }
 
 #[cfg(test)]

@@ -163,5 +163,7 @@ impl<C: Caller> Load<C> {
 
 /// The error for operations that the nodes always reject.
 fn refused(payload: usize, why: &str) -> anyhow::Error {
-    anyhow!("operations with values of {payload} bytes are refused: {why}; use a smaller --payload")
+    anyhow!(
+        "operations with values of {payload} bytes are rejected: {why}; use a smaller --payload"
+    )
 }

@@ -104,7 +104,7 @@ impl ClientRecords {
         let mut unreadable = entries.filter(|entry| entry.is_unreadable());
         let first = unreadable.next()?;
         Some(format!(
-            "{} answers are no results of key-value operations, the first that of client {} to {:?}",
+            "{} responses are not results of key-value operations; the first went to client {} for {:?}",
             1 + unreadable.count(),
             first.client,
             first.operation

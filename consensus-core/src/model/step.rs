@@ -105,7 +105,7 @@ impl<A: Checkable> fmt::Display for Action<A> {
             }
             Self::Start(node) => write!(f, "{node}  starts again"),
             Self::Fire(node, timer) => write!(f, "{node}  timer {timer:?}"),
-            Self::Reclaim(node) => write!(f, "{node}  is to write its log anew"),
+            Self::Reclaim(node) => write!(f, "{node}  is asked to rewrite its log"),
         }
     }
 }

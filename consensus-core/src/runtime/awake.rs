@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(
             one.queue(at(0) + 2 * DELAY_PER_GROUP),
             DELAY_PER_GROUP / 2,
-            "not at once"
+            "not immediately"
         );
         assert_eq!(
             (one.queue(at(1)), other.queue(at(1))),

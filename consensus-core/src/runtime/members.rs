@@ -40,7 +40,7 @@ pub enum ManageError {
     #[error("the leadership transfer failed; the group keeps serving")]
     TransferFailed,
     /// Not executed, for a reason unrelated to membership.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(Refusal),
     /// The request timed out, or leadership was lost. It may have taken effect, or still may. Check
     /// the membership before retrying.

@@ -240,7 +240,7 @@ mod tests {
             let token = reads(&mut readiness, &questions, now);
             let reason = Reason::NotLeader { hint };
             assert!(readiness.rejected((now, ME), (token, &reason), &questions));
-            assert_eq!(asks(&mut readiness, &questions, now), [], "not at once");
+            assert_eq!(asks(&mut readiness, &questions, now), [], "not immediately");
             now = now + RETRY_DELAY;
         }
         let token = reads(&mut readiness, &questions, now);

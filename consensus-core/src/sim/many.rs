@@ -223,13 +223,13 @@ impl Outcome {
     pub fn assert_busy(&self, kinds: usize, operations: u64) {
         assert!(
             self.faults.len() >= kinds,
-            "few kinds of fault really struck: {:?}",
+            "too few kinds of fault were injected: {:?}",
             self.faults
         );
         let answered = self.operations - self.unknown;
         assert!(
             answered > operations,
-            "few operations were answered: {answered}"
+            "too few operations completed: {answered}"
         );
     }
 

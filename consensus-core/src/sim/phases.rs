@@ -357,7 +357,7 @@ impl<'a> Phases<'a> {
         let overtaken = unanswered.find_map(|call| Some((call, call.overtaken_by?)));
         if let Some((call, later)) = overtaken {
             let detail = format!(
-                "node {} never answered call {} of client {}, and carried out call {} of client {} that came later",
+                "node {} never responded to call {} of client {}, but executed the later call {} of client {}",
                 call.place + 1,
                 call.id.0 >> 16,
                 call.id.0 & 0xffff,
@@ -398,7 +398,7 @@ impl<'a> Phases<'a> {
         let waiting: Vec<_> = waiting
             .map(|(i, client)| {
                 format!(
-                    "client {i} at node {} has {}",
+                    "client {i} at node {} has completed {}",
                     client.place + 1,
                     client.done
                 )
@@ -410,7 +410,7 @@ impl<'a> Phases<'a> {
             .map(|place| format!("{}", place + 1))
             .collect();
         let detail = format!(
-            "the healed core of nodes {} did not carry out what it was asked within {limit:?}: {} ({OWED} are owed each), {} closing operations are left",
+            "the healed core of nodes {} did not complete its operations within {limit:?}: {} (each client needs {OWED}), {} closing operations are left",
             core.join(", "),
             if waiting.is_empty() {
                 String::from("all clients are served")

@@ -50,7 +50,7 @@ pub(super) async fn show(
     if !runs.is_empty() {
         let first = table::first_look(&report(runs));
         eshowln!(
-            "a first look, one second each:\n{first}the whole measurement follows, and takes about a minute"
+            "a first look, one second each:\n{first}the full measurement follows, and takes about a minute"
         );
     }
 }
@@ -65,7 +65,7 @@ mod tests {
     fn a_report_makes_the_first_look_superfluous() {
         let parent = TempDir::new(&env::temp_dir(), "xtask-look").expect("a directory");
         let report = parent.path().join("2026-12-24T10-00-00Z");
-        fs::create_dir(&report).expect("a folder of a report under way");
+        fs::create_dir(&report).expect("the directory of an unfinished report");
         assert!(!has_report(parent.path()));
         fs::write(report.join("report.json"), "{}").expect("a report");
         assert!(has_report(parent.path()));

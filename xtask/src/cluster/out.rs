@@ -137,7 +137,7 @@ pub(super) fn make_new(directory: &Path) -> io::Result<PathBuf> {
 pub(super) fn directory(given: &Path) -> anyhow::Result<&Path> {
     match given.to_string_lossy().starts_with('~') {
         true => Err(refusal(format!(
-            "--out {}: `~` is not expanded: write the whole path",
+            "--out {}: `~` is not expanded: write the full path",
             given.display()
         ))),
         false => Ok(given),
@@ -259,7 +259,7 @@ mod tests {
     fn a_home_that_no_shell_has_replaced_is_refused() {
         for given in ["~/reports", "~", "~me/x"] {
             let error = directory(given.as_ref()).expect_err(given).to_string();
-            assert!(error.ends_with("write the whole path"), "{error}");
+            assert!(error.ends_with("write the full path"), "{error}");
         }
         let given = Path::new("./~");
         assert_eq!(directory(given).expect("it says where"), given);

@@ -100,7 +100,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         } else if run.is_without_faults() {
             let (name, kinds) = (&run.algorithm, run.never_struck().join(", "));
             crate::output::eshowln!(
-                "nothing is shown about {name} under {kinds}: no such fault struck"
+                "nothing is shown about {name} under {kinds}: no such fault was injected"
             );
         }
     }

@@ -72,7 +72,7 @@ fn an_operation_that_is_rejected_every_time_ends_the_run_in_the_words_of_the_nod
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
-        said.contains("values of 2097152 bytes are refused"),
+        said.contains("values of 2097152 bytes are rejected"),
         "{said}"
     );
     // Without a run in the report `compare` would not miss it.

@@ -296,7 +296,7 @@ fn op(entry: &Entry) -> Result<Op<'_>, String> {
     };
     if returned < entry.invoked {
         return Err(format!(
-            "client {} is answered before it asks",
+            "client {} has a response before its request",
             entry.client
         ));
     }

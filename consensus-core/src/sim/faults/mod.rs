@@ -316,7 +316,7 @@ impl Faults {
                 }
             }
             Repair::Resume(place) => {
-                world.note(Some(place), || fault("goes on".into()));
+                world.note(Some(place), || fault("resumes".into()));
                 world.resume(place)?;
             }
             Repair::Open(links) => {
@@ -336,7 +336,7 @@ impl Faults {
             Repair::Speed(place) => world.nodes[place].slow = 0,
             Repair::Clock(place) => world.skew(place, Clock::RATE),
             Repair::Room(place) => {
-                world.note(Some(place), || fault("there is room again".into()));
+                world.note(Some(place), || fault("the disk has space again".into()));
                 world.make_room(place);
             }
             Repair::Disk(place) => world.nodes[place].disk.slower = 0,

@@ -260,7 +260,7 @@ impl<S: StateMachine> Comparison<S> {
         let whose = Whose::Restored(node, index);
         // The copy is not a node, so it must not crash.
         if let Err(why) = may_crash::undisturbed(|| copy.restore(machine.snapshot())) {
-            fail(whose, format!("{whose}: the snapshot is refused: {why}"));
+            fail(whose, format!("{whose}: the snapshot is rejected: {why}"));
         }
         self.restored += 1;
         let (expected, state) = ((self.show)(machine), (self.show)(&copy));
@@ -284,7 +284,7 @@ impl<S: StateMachine> Comparison<S> {
             fail(
                 whose,
                 format!(
-                    "the query `{}` is answered {} by the state itself and {} by {whose}",
+                    "the query `{}` returns {} from the state itself and {} from {whose}",
                     text(query),
                     quoted(answers.0),
                     quoted(answers.1)

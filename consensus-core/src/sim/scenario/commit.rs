@@ -343,7 +343,7 @@ where
             }
             ["answer", node, word] => one(node).and_then(|node| match self.last.get(&node) {
                 Some(last) if last == word => Ok(()),
-                Some(last) => Err(format!("the last answer was: {last}")),
+                Some(last) => Err(format!("the last response was: {last}")),
                 None => Err("it was told nothing".to_string()),
             }),
             ["locked", node, name] => holds(&self.locked, node, name, true, "it holds none"),

@@ -214,7 +214,7 @@ where
             [word @ ("superseded" | "undecided" | "rejected"), "at", node] => {
                 one(node).and_then(|node| match self.last.get(&node) {
                     Some(last) if last == word => Ok(()),
-                    Some(last) => Err(format!("the last answer was: {last}")),
+                    Some(last) => Err(format!("the last response was: {last}")),
                     None => Err("it was told nothing".to_string()),
                 })
             }

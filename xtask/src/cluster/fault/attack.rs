@@ -134,7 +134,7 @@ impl Attack {
 /// The number of attackers that the node has rejected so far.
 async fn refused(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
     let look = nodes.inspect(node).await;
-    let look = look.ok_or_else(|| anyhow!("node {node} does not answer an operator"))?;
+    let look = look.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
     let counted = counters(fault).iter();
     Ok(counted.map(|counter| look.transport(counter.name())).sum())
 }

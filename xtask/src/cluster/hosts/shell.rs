@@ -48,7 +48,7 @@ impl OpenShells {
         let all = async { while serving.join_next().await.is_some() {} };
         if timeout(CLOSE_TIMEOUT, all).await.is_err() {
             crate::output::eshowln!(
-                "warning: a host did not answer within {} s; directories named xtask-* may be left there",
+                "warning: a host did not respond within {} s; directories named xtask-* may be left there",
                 CLOSE_TIMEOUT.as_secs()
             );
         }
@@ -112,7 +112,7 @@ impl Connection {
             let done = match timeout(TIMEOUT, self.execute(&order.script)).await {
                 Ok(done) => done,
                 // Later output would be taken for that of the next script.
-                Err(_) => Err(anyhow!("no answer within {} s", TIMEOUT.as_secs())),
+                Err(_) => Err(anyhow!("no response within {} s", TIMEOUT.as_secs())),
             };
             match (done, order.answer) {
                 (Ok(done), Some(answer)) => {

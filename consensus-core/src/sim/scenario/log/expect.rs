@@ -59,7 +59,7 @@ impl LogWords {
             ["leader", leader] => self.leads(leader, false, at),
             ["agreed"] => self.agreed(),
             ["sending", from, to, place] => self.sends(from, to, place),
-            ["answered"] => ensure(!self.waits(at), "somebody waits for an answer"),
+            ["answered"] => ensure(!self.waits(at), "a request has no response yet"),
             _ => return None,
         })
     }

@@ -29,7 +29,7 @@ use bytes::Bytes;
 /// |---|---|
 /// | `propose a X [Y …]` | a's application proposes X, and Y with it |
 /// | `read a` | a's application asks for a read |
-/// | `change a add d, promote d, demote b, remove c` | a's application changes the members, all at once; `add` is a learner |
+/// | `change a add d, promote d, demote b, remove c` | a's application changes the members in one step; `add` is a learner |
 /// | `transfer a [b]` | a's application transfers leadership, to b |
 /// | `snapshot a` | a's application takes a snapshot of everything committed there |
 /// | `receive b a` | a's newest snapshot has arrived complete at b |

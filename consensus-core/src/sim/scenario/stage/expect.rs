@@ -55,7 +55,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 {
                     None => Ok(()),
                     Some((_, f)) => Err(format!(
-                        "under way is {}",
+                        "this message is in flight: {}",
                         plain(&format!("{:?}", f.message))
                     )),
                 }
@@ -89,15 +89,15 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
             Expect::Blocked => {
                 let waiting = self.words.waiting();
-                let under_way = self.next_free().len();
+                let in_flight = self.next_free().len();
                 ensure(
-                    waiting > 0 && under_way == 0,
-                    format!("{waiting} requests wait and {under_way} messages are under way"),
+                    waiting > 0 && in_flight == 0,
+                    format!("{waiting} requests wait and {in_flight} messages are in flight"),
                 )
             }
             Expect::Stuck => {
                 if self.free()? {
-                    return Err("everybody has been answered".to_string());
+                    return Err("every request has a response".to_string());
                 }
                 self.is_ended = true;
                 Ok(())

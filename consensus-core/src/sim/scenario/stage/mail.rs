@@ -52,7 +52,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
         }
         if found.is_empty() {
-            let under_way: Vec<_> = self
+            let in_flight: Vec<_> = self
                 .world
                 .typed
                 .in_flight()
@@ -68,8 +68,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 })
                 .collect();
             return Err(format!(
-                "no such message; under way are: {}",
-                under_way.join(", ")
+                "no such message; in flight are: {}",
+                in_flight.join(", ")
             ));
         }
         Ok(found)
@@ -81,7 +81,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let found = all.iter().find(|(_, flight)| flight.id == id);
         found
             .map(|(place, _)| *place)
-            .ok_or_else(|| format!("message {id} is not under way"))
+            .ok_or_else(|| format!("message {id} is not in flight"))
     }
 
     pub(super) fn one_message(&mut self, verb: Verb, id: u64) -> Result<(), String> {
@@ -106,7 +106,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 let held = self.held.len();
                 self.held.retain(|held| held != choice);
                 if self.held.len() == held {
-                    return Err("nothing is held so".to_string());
+                    return Err("no `hold` step matches this one".to_string());
                 }
             }
             Verb::Deliver => {
@@ -196,7 +196,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 None => return Ok(()),
             }
         }
-        Err(format!("messages are still under way after {STEPS}"))
+        Err(format!("messages are still in flight after {STEPS}"))
     }
 
     pub(super) fn inject(

@@ -25,7 +25,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         for place in self.places(who)? {
             let crashed = self.world.crash(place, Some(keep));
             if !crashed && who != Who::All {
-                return Err("it is down already".to_string());
+                return Err("it is already down".to_string());
             }
             self.world.nodes[place].paused = 0;
             self.pace.syncing[place] = None;
@@ -61,7 +61,9 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                     let text = format!("does not start: {kind}");
                     self.world.note(Some(place), || What::Fault(text));
                 }
-                None if !started && who != Who::All => return Err("it runs already".to_string()),
+                None if !started && who != Who::All => {
+                    return Err("it is already running".to_string());
+                }
                 None => {}
             }
         }
@@ -79,7 +81,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             .find(|set| format!("{set:?}").starts_with(timer))
             .copied();
         let Some(found) = found else {
-            return Err(format!("no such timer is set; set are {set:?}"));
+            return Err(format!("no such timer is set; the timers are {set:?}"));
         };
         process.timers.cancel(found);
         self.input(place, Input::Timer(found))
@@ -201,7 +203,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     pub(super) fn unfinished(&self) -> String {
         format!(
-            "{} requests are not answered and {} messages under way after {} messages or {TIMEOUT:?}",
+            "{} requests have no response and {} messages are in flight after {} messages or {TIMEOUT:?}",
             self.words.waiting(),
             self.next_free().len(),
             STEPS

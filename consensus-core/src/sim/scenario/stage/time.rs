@@ -92,8 +92,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// When a message arrives.
     fn arrival(&self, flight: &Flight<A::Message>) -> u64 {
-        let anew = self.resent.iter().rev().find(|(id, _)| *id == flight.id);
-        let sent = anew.map_or(flight.sent, |(_, at)| *at);
+        let resent = self.resent.iter().rev().find(|(id, _)| *id == flight.id);
+        let sent = resent.map_or(flight.sent, |(_, at)| *at);
         let (span, _) = self.pace.link(flight.from.into(), flight.to.into());
         sent + self.pace.about(span, purpose::NETWORK, flight.id)
     }
@@ -181,7 +181,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let Some(flight) = self.world.typed.take_flight(place) else {
             return Ok(());
         };
-        self.resent.retain(|(anew, _)| *anew != id);
+        self.resent.retain(|(resent, _)| *resent != id);
         let (from, to) = (usize::from(flight.from), usize::from(flight.to));
         let (_, rate) = self.pace.link(from, to);
         let is_lost = self.pace.draw(purpose::FAULT, id).hits(rate);
