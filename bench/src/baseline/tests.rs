@@ -1,10 +1,5 @@
 use super::*;
 use consensus_core::kv::{Operation, Outcome, encode};
-use std::path::PathBuf;
-
-fn directory(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("bench-baseline-{name}-{}", std::process::id()))
-}
 
 async fn ask(floor: &Floor, sequence: u64, operation: &Operation) -> Option<Outcome> {
     let answer = floor
@@ -23,7 +18,8 @@ fn put(value: &'static [u8]) -> Operation {
 #[tokio::test]
 async fn every_store_gives_back_what_was_written() {
     for baseline in [Baseline::Unreplicated, Baseline::UnreplicatedSync] {
-        let directory = directory(baseline.name());
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path().join(baseline.name());
         let floor = gateway(baseline, &directory).unwrap();
         let written = ask(&floor, 1, &put(b"v")).await.unwrap();
         assert!(
@@ -43,17 +39,14 @@ async fn every_store_gives_back_what_was_written() {
         };
         assert_eq!(value, "v");
         drop(floor);
-        let kept = directory.exists();
-        assert_eq!(kept, baseline.is_durable());
-        if kept {
-            std::fs::remove_dir_all(&directory).unwrap();
-        }
+        assert_eq!(directory.exists(), baseline.is_durable());
     }
 }
 
 #[tokio::test]
 async fn answers_of_the_durable_store_are_on_disk() {
-    let directory = directory("disk");
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path().join("disk");
     let floor = gateway(Baseline::UnreplicatedSync, &directory).unwrap();
     let floor = Arc::new(floor);
     let mut calls = tokio::task::JoinSet::new();
@@ -70,7 +63,6 @@ async fn answers_of_the_durable_store_are_on_disk() {
     let opened = wal::Wal::open(&directory, identity, wal::Options::default(), Deaf).unwrap();
     assert_eq!(opened.records.len(), 100);
     drop(opened);
-    std::fs::remove_dir_all(&directory).unwrap();
 }
 
 struct Deaf;
@@ -83,7 +75,8 @@ impl consensus_core::storage::Completion for Deaf {
 
 #[tokio::test]
 async fn an_echo_gives_back_the_body() {
-    let floor = gateway(Baseline::Echo, &directory("echo")).unwrap();
+    let temporary = tempfile::tempdir().unwrap();
+    let floor = gateway(Baseline::Echo, &temporary.path().join("echo")).unwrap();
     let body = Bytes::from_static(b"anything");
     assert_eq!(
         floor.call(ClientId(1), Sequence(1), body.clone()).await,

@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn saved_results_become_three_tables_with_algorithms_side_by_side() {
-        let directory = std::env::temp_dir().join(format!("bench-versus-{}", std::process::id()));
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let directory = temporary.path().join("versus");
         let saved = [
             ("in_process/raft/n3_c1024", 1_024, 1e6),
             ("in_process/raft/n3_c64", 64, 1e6),
@@ -188,7 +189,6 @@ mod tests {
         }
         let text = tables(&directory, SystemTime::UNIX_EPOCH);
         let later = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));
-        fs::remove_dir_all(&directory).unwrap();
         assert_eq!(later, "", "results of earlier invocations are left out");
         let rows = text.lines().filter(|line| line.starts_with('│'));
         let words = |row: &str| {

@@ -157,7 +157,8 @@ mod tests {
     /// As an archive that is unpacked inside another repository.
     #[test]
     fn only_a_tree_that_git_tracks_has_a_commit() {
-        let directory = std::env::temp_dir().join(format!("bench-git-{}", std::process::id()));
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let directory = temporary.path().join("git");
         fs::create_dir_all(&directory).expect("a directory");
         fs::write(directory.join("Cargo.toml"), "").expect("a file");
         let run = |line: &str| output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
@@ -168,7 +169,6 @@ mod tests {
         run("add Cargo.toml");
         run(commit);
         let tracked = git(&directory);
-        fs::remove_dir_all(&directory).expect("it is ours");
         assert_eq!(untracked, UNKNOWN);
         assert_eq!(tracked != UNKNOWN, is_there, "{tracked}");
     }

@@ -308,15 +308,13 @@ mod tests {
 
     /// A replacement for the node's program.
     struct Script {
-        directory: PathBuf,
+        directory: tempfile::TempDir,
     }
 
     impl Script {
         fn new(name: &str, body: &str) -> Self {
-            let directory =
-                std::env::temp_dir().join(format!("xtask-child-{}-{name}", std::process::id()));
-            fs::create_dir_all(&directory).expect("a directory");
-            let file = directory.join("program");
+            let directory = tempfile::TempDir::with_prefix(name).expect("a directory");
+            let file = directory.path().join("program");
             fs::write(&file, format!("#!/bin/sh\n{body}\n")).expect("a script");
             fs::set_permissions(&file, fs::Permissions::from_mode(0o700)).expect("it is ours");
             Self { directory }
@@ -326,9 +324,9 @@ mod tests {
             loop {
                 let started = Child::start(
                     2,
-                    Command::new(self.directory.join("program")),
+                    Command::new(self.directory.path().join("program")),
                     Path::new("none"),
-                    &self.directory.join("log"),
+                    &self.directory.path().join("log"),
                 );
                 match started {
                     // Another test forked while this file was being written, and has not called exec
@@ -349,12 +347,6 @@ mod tests {
         error
             .chain()
             .any(|cause| kind(cause) == Some(std::io::ErrorKind::ExecutableFileBusy))
-    }
-
-    impl Drop for Script {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.directory);
-        }
     }
 
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -404,7 +396,7 @@ mod tests {
             Some("heard")
         );
         child.stop(TIMEOUT).await.expect("it ends well");
-        let log = fs::read_to_string(script.directory.join("log")).expect("it wrote");
+        let log = fs::read_to_string(script.directory.path().join("log")).expect("it wrote");
         // The shell may add that its own child was terminated.
         assert_eq!(
             log.lines().next(),

@@ -58,12 +58,11 @@ pub(super) async fn show(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::directory::TempDir;
     use std::fs;
 
     #[test]
     fn a_report_makes_the_first_look_superfluous() {
-        let parent = TempDir::new(&env::temp_dir(), "xtask-look").expect("a directory");
+        let parent = tempfile::tempdir().expect("a directory");
         let report = parent.path().join("2026-12-24T10-00-00Z");
         fs::create_dir(&report).expect("the directory of an unfinished report");
         assert!(!has_report(parent.path()));

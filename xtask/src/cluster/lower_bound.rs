@@ -191,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_probe_times_a_sync_and_leaves_no_file() {
-        let directory = std::env::temp_dir().join(format!("xtask-floor-{}", std::process::id()));
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let directory = temporary.path().join("floor");
         std::fs::create_dir_all(&directory).expect("a directory");
         let median = SyncProbe::start(&directory).median();
         assert!(median.expect("it syncs") > Duration::ZERO);

@@ -392,11 +392,10 @@ fn baselines() -> [(&'static str, Durability); Baseline::ALL.len()] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::directory::TempDir;
 
     #[test]
     fn a_new_directory_without_a_report_goes_again() {
-        let parent = TempDir::new(&std::env::temp_dir(), "xtask-report").expect("a directory");
+        let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("out");
         let made = || ReportDir::given(&path).expect("the parent is ours");
         drop(made());
@@ -414,7 +413,8 @@ mod tests {
     /// The disk is full, or the directory is gone. Completed runs are still reported.
     #[test]
     fn a_disk_that_cannot_be_timed_gives_no_floor_and_ends_nothing() {
-        let missing = std::env::temp_dir().join(format!("xtask-gone-{}", std::process::id()));
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let missing = temporary.path().join("gone");
         assert_eq!(sync_time(SyncProbe::start(&missing)), None);
     }
 }

@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn measurements_that_begin_in_the_same_second_have_directories_of_their_own() {
-        let parent = TempDir::new(&env::temp_dir(), "xtask-second").expect("a directory");
+        let parent = tempfile::tempdir().expect("a directory");
         let directory = parent.path().join("2026-12-24T21-11-05Z");
         for end in ["", "-2", "-3"] {
             let made = make_new(&directory).expect("the parent is ours");

@@ -83,12 +83,11 @@ pub(super) fn is_fetched(source: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::directory::TempDir;
     use std::time::{Duration, SystemTime};
 
     #[test]
     fn a_copy_or_a_program_older_than_its_source_is_not_current() {
-        let directory = TempDir::new(&env::temp_dir(), "xtask-built").expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
         let names = ["program", "program.old", "a source.rs"];
         let [program, copy, source] = &names.map(|name| directory.path().join(name));
         let date = |file: &Path, seconds| {
@@ -117,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_rebuilt_program_is_not_started() {
-        let directory = TempDir::new(&env::temp_dir(), "xtask-rebuilt").expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
         let [program, rebuilt] = ["program", "rebuilt"].map(|name| directory.path().join(name));
         fs::write(&program, "old").expect("the test directory is writable");
         fs::write(&rebuilt, "new").expect("the test directory is writable");

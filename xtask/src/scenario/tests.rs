@@ -1,8 +1,5 @@
 use super::*;
-use std::{
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
-    time::Duration,
-};
+use std::time::Duration;
 
 #[test]
 fn every_scenario_of_the_tree_plays() {
@@ -41,14 +38,11 @@ fn a_name_may_be_cut_short_while_it_is_clear() {
 
 /// Loads `text` as a user's file, once per algorithm.
 fn found(text: &str) -> anyhow::Result<Vec<Scenario>> {
-    let directory = std::env::temp_dir().join(format!("scenario-{}", std::process::id()));
-    fs::create_dir_all(&directory).expect("a temporary directory");
-    // Tests run in parallel.
-    static FILES: AtomicU32 = AtomicU32::new(0);
-    let file = directory.join(format!("{}.txt", FILES.fetch_add(1, Relaxed)));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("scenario.txt");
     fs::write(&file, text).expect("a temporary file");
     let found = named_file(&[], &file.to_string_lossy());
-    fs::remove_file(&file).expect("it is there");
+
     Ok(found?.expect("it is a path"))
 }
 

@@ -111,7 +111,8 @@ fn assert_is_xml(text: &str) {
 
 #[test]
 fn drawings_are_files_that_need_no_page() {
-    let dir = std::env::temp_dir().join(format!("bench-drawings-{}", std::process::id()));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let dir = temporary.path().join("drawings");
     let mut report = report();
     report.runs.truncate(1);
     let mut other = report.runs[0].clone();
@@ -138,7 +139,6 @@ fn drawings_are_files_that_need_no_page() {
     // Those of another measurement would be taken for its own.
     report.write(&dir).unwrap();
     assert!(!written.iter().any(|path| path.exists()));
-    fs::remove_dir_all(&dir).unwrap();
     for text in texts {
         assert_is_xml(&text);
         assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));

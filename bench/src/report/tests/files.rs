@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn a_directory_is_written_and_read_back() {
-    let dir = std::env::temp_dir().join(format!("bench-report-{}", std::process::id()));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let dir = temporary.path().join("report");
     let report = report();
     report.write(&dir).unwrap();
     assert_eq!(Report::read(&dir).unwrap(), report);
@@ -24,7 +25,6 @@ fn a_directory_is_written_and_read_back() {
         error.ends_with("has schema 2, this program reads 1"),
         "{error}"
     );
-    fs::remove_dir_all(&dir).unwrap();
     assert!(
         Report::read(&dir)
             .unwrap_err()
@@ -35,14 +35,14 @@ fn a_directory_is_written_and_read_back() {
 
 #[test]
 fn all_runs_are_a_table_for_other_programs() {
-    let dir = std::env::temp_dir().join(format!("bench-table-{}", std::process::id()));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let dir = temporary.path().join("table");
     let mut report = report();
     let late = &mut report.runs[2];
     (late.throughput_ops, late.operations) = (f64::NAN, 0);
     late.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
     report.write(&dir).unwrap();
     let text = fs::read_to_string(dir.join("runs.csv")).unwrap();
-    fs::remove_dir_all(&dir).unwrap();
     let lines = text.lines().map(|line| line.split(',').collect());
     let lines: Vec<Vec<&str>> = lines.collect();
     assert_eq!(lines.len(), 1 + report.runs.len());
@@ -83,7 +83,8 @@ fn all_runs_are_a_table_for_other_programs() {
 /// The usual page would show the figures of another measurement.
 #[test]
 fn a_report_under_another_name_has_a_page_of_its_own() {
-    let dir = std::env::temp_dir().join(format!("bench-page-{}", std::process::id()));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let dir = temporary.path().join("page");
     report().write(&dir).unwrap();
     let page = |name: &str| fs::read(dir.join(name)).unwrap();
     let usual = page("report.html");
@@ -92,12 +93,12 @@ fn a_report_under_another_name_has_a_page_of_its_own() {
     Report::rebuild(&before).unwrap();
     assert!(page("report.html") == usual);
     assert!(page("before.html") != usual);
-    fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
 fn a_line_that_was_edited_wrongly_is_named() {
-    let file = std::env::temp_dir().join(format!("bench-edited-{}.json", std::process::id()));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let file = temporary.path().join("edited.json");
     let report = report().to_json();
     let line = |text: &str| report.lines().position(|line| line.contains(text)).unwrap() + 1;
     let nodes = "\"nodes\": 3,";
@@ -118,12 +119,12 @@ fn a_line_that_was_edited_wrongly_is_named() {
         let error = source.to_string();
         assert!(error.contains(&says), "{error}");
     }
-    fs::remove_file(&file).unwrap();
 }
 
 #[test]
 fn a_directory_has_only_the_runs_of_its_last_report() {
-    let dir = std::env::temp_dir().join(format!("bench-again-{}", std::process::id()));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let dir = temporary.path().join("again");
     let mut report = report();
     report.write(&dir).unwrap();
     let own = ["2026-12-24.json", "000-notes.json"];
@@ -135,7 +136,6 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
     let files = fs::read_dir(dir.join("runs")).unwrap();
     let files = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let files: SortedSet<String> = files.collect();
-    fs::remove_dir_all(&dir).unwrap();
     let ours = ["000-raft-0.json", "000-raft-0.timeline.csv"];
     let expected = own.into_iter().chain(ours).map(str::to_owned);
     assert_eq!(files, expected.collect());
@@ -144,8 +144,8 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
 /// Such as a baseline to which a wrong `--out` leads.
 #[test]
 fn a_write_protected_file_stays_as_it_was() {
-    let name = format!("bench-protected-{}", std::process::id());
-    let file = std::env::temp_dir().join(name);
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let file = temporary.path().join("protected");
     write(&file, "before").unwrap();
     let mut permissions = fs::metadata(&file).unwrap().permissions();
     permissions.set_readonly(true);
@@ -154,7 +154,6 @@ fn a_write_protected_file_stays_as_it_was() {
     let is_writable = fs::File::options().write(true).open(&file).is_ok();
     let written = write(&file, "after");
     let text = fs::read_to_string(&file).unwrap();
-    fs::remove_file(&file).unwrap();
     assert_eq!(written.is_ok(), is_writable);
     assert_eq!(text, if is_writable { "after" } else { "before" });
 }

@@ -222,7 +222,8 @@ mod tests {
 
     #[tokio::test]
     async fn whoever_waits_for_shells_sees_what_they_do_at_their_end() {
-        let file = std::env::temp_dir().join(format!("xtask-shell-{}", std::process::id()));
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let file = temporary.path().join("shell");
         let shells = OpenShells::default();
         let shell = shell(PLAIN, &shells).await;
         let trap = format!("trap 'echo bye > {}' EXIT", file.display());
@@ -233,6 +234,5 @@ mod tests {
             std::fs::read_to_string(&file).expect("it was written"),
             "bye\n"
         );
-        std::fs::remove_file(&file).expect("it is ours");
     }
 }

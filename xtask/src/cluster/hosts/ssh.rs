@@ -325,7 +325,6 @@ fn in_sh(script: &str) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::cluster::directory::TempDir;
     use tokio::io::AsyncReadExt as _;
 
     /// Runs the command on a pseudo-terminal, with `script` of util-linux.
@@ -365,7 +364,7 @@ pub(super) mod tests {
     async fn a_terminal_is_made_transparent() {
         let ssh = stand_in(TERMINAL);
         assert_clean(&ssh).await;
-        let directory = TempDir::new(&std::env::temp_dir(), "xtask-upload").expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
         let to = directory.path().join("program");
         let program: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
         let uploaded = ssh.upload_program(&program, to.to_str().expect("it is text"));
@@ -392,7 +391,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn the_limits_of_a_server_are_retried_and_other_errors_are_not() {
-        let directory = TempDir::new(&std::env::temp_dir(), "xtask-ssh").expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
         let [count, log] = ["count", "log"].map(|name| directory.path().join(name));
         let dropped = "kex_exchange_identification: read: Connection reset by peer";
         let full =
