@@ -68,7 +68,7 @@ impl fmt::Display for Outage {
                     longest.as_millis()
                 )
             }
-            Self::Lasts { in_doubt } => write!(f, "for good; {in_doubt} in doubt"),
+            Self::Lasts { in_doubt } => write!(f, "indefinitely; {in_doubt} in doubt"),
         }
     }
 }

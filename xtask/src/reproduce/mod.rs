@@ -40,31 +40,33 @@ const PAGE: &str = "docs/reproduce.md";
 const HEAD: &str = "\
 # Published figures, and ours
 
-`cargo xtask reproduce` measures every figure under *ours* anew, in virtual time and from fixed seeds, and
-writes this page; it ends with status 1 when a row fails. The published figures and what is accepted stand in
-`xtask/reproduce/`. ✓ agrees, ✗ does not, – is shown and not judged. The sources are listed in
-[papers.md](papers.md).
+`cargo xtask reproduce` measures these figures in virtual time with fixed seeds, and writes this page.
+[Papers](papers.md) lists the sources.
+
+Each cell has our figure. If the source's figure differs, it follows in parentheses; if the source has none, ours is in
+*italics*. ✓ marks a row that agrees within the tolerance in `xtask/reproduce/`, ✗ one that does not, and – one that is
+not checked.
 ";
 
 /// A comparison that the papers discuss but none tabulates.
 const KILLED: &str = "The coordinator killed at every step";
 
 const KILLED_NOTE: &str = "\
-Not published: what each protocol for atomic commit makes of the same deaths, in a network that stays whole and in one
-that is cut between participant 1 and the others. The coordinator takes no part in the work, everybody votes yes, a
-message takes 1 ms and a sync 0.1 ms. *Blocks*: for longer than a minute, until the coordinator or the network is back;
-then it ends as said. *Diverges*: one commits what another aborts. [GrayLamport06 §3.3], [Skeen81], [KeidarDolev98].
+Our own comparison of the protocols in [GrayLamport06 §3.3], [Skeen81] and [KeidarDolev98]. The coordinator is a separate
+node, all three participants vote yes, a message takes 1 ms and a sync 0.1 ms. In the network `1 / 2 3`, participant 1 is
+partitioned from all other nodes. *Blocks*: participants wait for more than a minute, until the coordinator or the network
+is back. *Diverges*: one participant commits and another aborts.
 ";
 
 const SHARDS: &str = "Atomicity over replicated shards";
 const SHARDS_NOTE: &str = "\
-Not published: two-phase commit whose participants and coordinators are Raft groups, as in CockroachDB and TiDB, beside one such
-group and the plain protocol. Three machines hold a replica of every shard, and each shard of a transaction is led by another one.
-The client calls the machine that coordinates; its own way is not counted. Delays and writes in sequence are counted until it has
-its answer, the rest until nothing is left to do, so syncs include those of records that are not forced. *Blocked*: that machine dies
-for good, after each step of the transaction in turn and in five clusters; the median and the longest time until another client has
-written the same keys. Without replicas one of the keys is gone with the machine, and the other stays locked while its node is *in
-doubt*. A message takes 1 ms, an election timeout 150 to 300 ms.
+Our own comparison of [shards](guides/shards.md) with one Raft group and with plain two-phase commit. Three machines hold
+a replica of every shard, and each leads one. A message takes 1 ms, and the election timeout is 150 to 300 ms.
+
+The client calls the coordinating machine; that round trip is not counted. Delays and sequential syncs are counted until
+the response, and the rest until the cluster is idle, including syncs of lazy records. For the last column that machine
+fails permanently, after each step in turn and in five clusters. It shows the median and the longest time until another
+client has written the same keys.
 ";
 
 /// Runs `reproduce`.
@@ -147,11 +149,8 @@ fn page(only: &str) -> anyhow::Result<(String, Vec<String>)> {
     for table in &tables {
         write!(page, "\n## {}\n\n{}\n\n", table.title, table.note.trim())?;
         writeln!(page, "Source: {}.\n", table.source)?;
-        let columns = table.columns.join(" / ");
-        writeln!(
-            page,
-            "| | published: {columns} | ours | |\n|---|---|---|---|"
-        )?;
+        writeln!(page, "| | {} | |", table.columns.join(" | "))?;
+        writeln!(page, "{}|", "|---".repeat(table.columns.len() + 2))?;
         for row in &table.rows {
             let ours = match &row.measure {
                 Some(what) => results
@@ -165,8 +164,8 @@ fn page(only: &str) -> anyhow::Result<(String, Vec<String>)> {
             if ruling == Ruling::Fails {
                 failed.push(format!("{}: {}", table.title, row.name));
             }
-            let (published, ours) = (table.published(row), table.shown(&ours));
-            writeln!(page, "| {} | {published} | {ours} | {ruling} |", row.name)?;
+            let cells = table.cells(row, &ours).join(" | ");
+            writeln!(page, "| {} | {cells} | {ruling} |", row.name)?;
         }
     }
     if KILLED.to_lowercase().contains(&only) {
@@ -201,7 +200,7 @@ mod tests {
             std::fs::read_to_string(crate::cluster::root().join(PAGE)).expect("it is there");
         assert!(
             page == shown,
-            "{PAGE} is old; `cargo xtask reproduce` writes it anew"
+            "{PAGE} is out of date; `cargo xtask reproduce` rewrites it"
         );
     }
 }

@@ -97,20 +97,22 @@ impl Table {
         text
     }
 
-    pub(super) fn published(&self, row: &Row) -> String {
-        let figures = row.published.iter().map(|figure| match figure {
-            Figure::Number(number) => self.number(*number),
-            Figure::Word(word) => word.clone(),
+    /// One cell per column: our figure, then the published one in parentheses if it differs. Ours is
+    /// in italics if none is published. `ours` is empty for a row that is not measured.
+    pub(super) fn cells(&self, row: &Row, ours: &[f64]) -> Vec<String> {
+        let cells = row.published.iter().enumerate().map(|(column, figure)| {
+            let published = match figure {
+                Figure::Number(number) => self.number(*number),
+                Figure::Word(word) => word.clone(),
+            };
+            match ours.get(column).map(|value| self.number(*value)) {
+                None => format!("– ({published})"),
+                Some(ours) if ours == published => ours,
+                Some(ours) if published == "–" => format!("*{ours}*"),
+                Some(ours) => format!("{ours} ({published})"),
+            }
         });
-        figures.collect::<Vec<_>>().join(" / ")
-    }
-
-    pub(super) fn shown(&self, ours: &[f64]) -> String {
-        if ours.is_empty() {
-            return "–".to_owned();
-        }
-        let figures: Vec<_> = ours.iter().map(|value| self.number(*value)).collect();
-        figures.join(" / ")
+        cells.collect()
     }
 
     /// Whether `ours` agree with the published figures, by the row's rules.
