@@ -175,7 +175,7 @@
 //! }
 //!
 //! // In a test, thousands.
-//! run_machine::<multipaxos::MultiPaxos, Sum>(0..20, |chance| vec![b'+'; chance.below(9) as usize]);
+//! run_machine::<multipaxos::MultiPaxos, Sum>(0..20, |random| vec![b'+'; random.below(9) as usize]);
 //! ```
 //!
 //! # Reading order

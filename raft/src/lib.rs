@@ -103,8 +103,8 @@
 //! use raft::{Raft, Timer};
 //!
 //! #[derive(Default)]
-//! struct Told(Vec<Event>);
-//! impl Outlet<raft::Message, Event> for Told {
+//! struct Events(Vec<Event>);
+//! impl Outlet<raft::Message, Event> for Events {
 //!     fn message(&mut self, _: NodeId, _: raft::Message) {}
 //!     fn event(&mut self, event: Event) { self.0.push(event) }
 //!     fn release(&mut self, _: Lsn) {}
@@ -114,7 +114,7 @@
 //! let config = Raft::config(&Default::default(), &members, NodeId(1)).unwrap();
 //! let mut node = Raft::recover(config, Boot(1), []).unwrap();
 //! let propose = Request::Propose { token: None, commands: Commands::one(b"x = 1") };
-//! let (mut stepper, mut told) = (Stepper::new(Lsn::ZERO), Told::default());
+//! let (mut stepper, mut events) = (Stepper::new(Lsn::ZERO), Events::default());
 //! for input in [
 //!     Input::Start,
 //!     Input::Timer(Timer::Quiet),
@@ -122,9 +122,9 @@
 //!     Input::Request(propose),
 //! ] {
 //!     // Here a disk would write and sync each record.
-//!     stepper.settle(&mut node, Time::ZERO, [input], &mut told, |_, _| {});
+//!     stepper.settle(&mut node, Time::ZERO, [input], &mut events, |_, _| {});
 //! }
-//! assert!(told.0.iter().any(|event| matches!(event, Event::Committed(run) if run.iter().eq([b"x = 1"]))));
+//! assert!(events.0.iter().any(|event| matches!(event, Event::Committed(run) if run.iter().eq([b"x = 1"]))));
 //! ```
 //!
 //! # Testing your application
@@ -156,7 +156,7 @@
 //! }
 //!
 //! // In a test, thousands.
-//! run_machine::<raft::Raft, Sum>(0..20, |chance| vec![b'+'; chance.below(9) as usize]);
+//! run_machine::<raft::Raft, Sum>(0..20, |random| vec![b'+'; random.below(9) as usize]);
 //! ```
 //!
 //! # Reading order

@@ -166,7 +166,7 @@
 //! use consensus_core::{contract::atomic_commit::*, service::external::Resource};
 //! use std::{fs, io, path::PathBuf, task::Waker};
 //!
-//! struct Files { dir: PathBuf, says: Vec<Request> }
+//! struct Files { dir: PathBuf, pending: Vec<Request> }
 //!
 //! impl Files {
 //!     fn file(&self, t: Transaction, state: &str) -> PathBuf {
@@ -191,7 +191,7 @@
 //!                     Ok(()) => Vote::Yes { redo: "".into() },
 //!                     Err(why) => Vote::No { reason: why.to_string().into() },
 //!                 };
-//!                 return self.says.push(Request::Vote { transaction, vote });
+//!                 return self.pending.push(Request::Vote { transaction, vote });
 //!             }
 //!             Event::Commit { transaction: t, .. } => {
 //!                 let _ = fs::rename(self.file(t, "prepared"), self.file(t, "published"));
@@ -207,27 +207,27 @@
 //!         let is_prepared = self.file(transaction, "prepared").try_exists();
 //!         if matches!(is_prepared, Ok(false)) && self.sync().is_ok() {
 //!             // Confirm only now. Until then, the outcome is repeated after a restart.
-//!             self.says.push(Request::Done { transaction, kept: Kept::Resource });
+//!             self.pending.push(Request::Done { transaction, kept: Kept::Resource });
 //!         }
 //!     }
-//!     fn is_waiting(&self) -> bool { !self.says.is_empty() }
-//!     fn take(&mut self, requests: &mut Vec<Request>) { requests.append(&mut self.says); }
+//!     fn is_waiting(&self) -> bool { !self.pending.is_empty() }
+//!     fn take(&mut self, requests: &mut Vec<Request>) { requests.append(&mut self.pending); }
 //! }
 //!
 //! # let temp = tempfile::tempdir()?;
 //! # let dir = temp.path().to_owned();
-//! let mut files = Files { dir, says: vec![Request::FoundPrepared { transactions: vec![] }] };
-//! # files.says.clear();
+//! let mut files = Files { dir, pending: vec![Request::FoundPrepared { transactions: vec![] }] };
+//! # files.pending.clear();
 //! # let transaction = Transaction { coordinator: consensus_core::NodeId(1), boot: consensus_core::Boot(1), sequence: 1 };
 //! # for event in [
 //! #     Event::Prepare { transaction, work: "text".into() },
 //! #     Event::Commit { transaction, redo: "".into() },
 //! # ] { files.tell(event); }
-//! # assert!(matches!(files.says[..], [Request::Vote { vote: Vote::Yes { .. }, .. }, Request::Done { .. }]));
+//! # assert!(matches!(files.pending[..], [Request::Vote { vote: Vote::Yes { .. }, .. }, Request::Done { .. }]));
 //! # assert_eq!(fs::read(files.file(transaction, "published"))?, b"text");
 //! # fs::remove_file(files.file(transaction, "published"))?;
 //! # files.tell(Event::Commit { transaction, redo: "".into() });
-//! # assert!(matches!(files.says[..], [_, _, Request::Done { .. }]));
+//! # assert!(matches!(files.pending[..], [_, _, Request::Done { .. }]));
 //! # Ok::<(), io::Error>(())
 //! ```
 //!

@@ -20,6 +20,15 @@
 //!    up. It then holds everything that the old disk acknowledged, so it cannot help a stale leader
 //!    or candidate, and it may be the only node from which the receiver can catch up.
 //!
+//! Rule 2 has three further cases:
+//!
+//! - The initial membership lists no disk IDs. For such a voter, the receiver accepts the disk that
+//!   it recorded at bootstrap, and never a replacement that has not caught up.
+//! - A peer that the roster does not list, or lists as a learner without a disk ID, may have any
+//!   disk, because no quorum counts it.
+//! - While the receiver's commit index is below a claim that it has accepted, it rejects every other
+//!   disk of that peer that does not claim a higher index.
+//!
 //! The QUIC handshake, hosts of groups, shards and the simulator all call [`admit`].
 
 mod identity;

@@ -32,7 +32,9 @@
 //! | *decided*, in the coordinating shard (the commit point) | the other shards are in doubt | that shard's next leader resends the decision |
 //! | *committed*, in each shard | the coordinator may lack acknowledgements | it resends the decision, and the shards acknowledge |
 //!
-//! The coordinating shard's next leader aborts a transaction that has no *decided* record.
+//! The coordinating shard's next leader aborts a transaction that has no *decided* record. A
+//! single-shard transaction is the exception: it writes only a *committed* record, which is its
+//! commit point.
 //!
 //! Two machines that cannot reach each other relay their messages through a third, because such a
 //! partial partition makes no group elect a new leader.
