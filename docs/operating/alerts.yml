@@ -1,5 +1,5 @@
-# docs/operating/alerts.md describes what to do about each. Each cluster needs its own `job`, whose name begins with `consensus`. Nodes with several groups
-# have a label `group`; with one, it is missing, and the rules work all the same.
+# docs/operating/alerts.md says how to respond to each alert. Each cluster needs its own `job`, whose name begins with
+# `consensus`. The rules work with and without the label `group`, which only nodes with several groups have.
 groups:
   - name: consensus
     rules:
@@ -8,10 +8,10 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}{{ with $labels.group }}, group {{ . }}{{ end }}: no node leads, nothing can be written"
+          summary: "{{ $labels.job }}{{ with $labels.group }}, group {{ . }}{{ end }}: there is no leader, so writes fail"
 
       - alert: ConsensusNoFailureLeft
-        # The second half is for nodes that are no targets, such as pods that no machine has room for: only the group still counts them.
+        # The second half covers nodes that are not scrape targets, such as unschedulable pods. Only the membership still counts them.
         expr: >-
           sum by (job) (up{job=~"consensus.*"}) <= ceil((count by (job) (up{job=~"consensus.*"}) + 1) / 2)
           and count by (job) (up{job=~"consensus.*"}) > 2
@@ -27,10 +27,10 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
 
       - alert: ConsensusMemberWithoutVote
-        # Such a node is up, and of no help when another one fails.
+        # A learner is up, but adds no fault tolerance.
         expr: max by (job, group) (consensus_members{kind="learner"}) > 0
         for: 1h
         labels: { severity: warning }
@@ -45,7 +45,7 @@ groups:
           summary: "{{ $labels.instance }} has no connection to node {{ $labels.peer }}"
 
       - alert: ConsensusNodeBehind
-        # Nodes are not scraped at the same moment: the latest entries of one would always be missing at another.
+        # Without the offset every node would seem to lag, because nodes are not scraped at the same moment.
         expr: >-
           max by (job, group) (consensus_log_committed_index offset 1m)
           - on (job, group) group_right () consensus_log_applied_index > 0
@@ -83,7 +83,7 @@ groups:
         expr: consensus_group_failed == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}: the replica of group {{ $labels.group }} has stopped by itself"
+          summary: "{{ $labels.instance }}: the replica of group {{ $labels.group }} has failed"
 
       - alert: ConsensusInDoubt
         expr: consensus_oldest_in_doubt_seconds > 60
@@ -95,7 +95,7 @@ groups:
         expr: consensus_oldest_unconfirmed_seconds > 300
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}{{ with $labels.group }}, group {{ . }}{{ end }}: a participant has not carried out an outcome for {{ $value | humanizeDuration }}; later all new transactions are refused"
+          summary: "{{ $labels.instance }}{{ with $labels.group }}, group {{ . }}{{ end }}: a participant has not confirmed an outcome for {{ $value | humanizeDuration }}; eventually all new transactions will be rejected"
 
       - alert: ConsensusUnsettled
         expr: consensus_transactions_unsettled > 0
@@ -129,13 +129,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} calls per second: it is overloaded"
+          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} calls per second: it is overloaded"
 
       - alert: ConsensusClientsRefused
         expr: rate(consensus_transport_events_total{event="clients_refused"}[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} turns clients away: too many are connected"
+          summary: "{{ $labels.instance }} rejects clients: too many are connected"
 
       - alert: ConsensusNodeRestarts
         # Not `changes`: several starts between two scrapes count as one there.
@@ -148,4 +148,4 @@ groups:
         expr: consensus_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: the certificate ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"

@@ -65,7 +65,7 @@ spec:
               labelSelector:
                 matchLabels: { app: consensus }
       initContainers:
-        # Pod consensus-0 is node 1. Its node file is the Secret's, except for `disk` and `joins`,
+        # Pod consensus-0 is node 1. Its configuration comes from the Secret, except for `disk` and `joins`,
         # which `--format` and `--rejoin` write. The links make the node follow the Secret.
         - name: files
           image: consensus
@@ -86,8 +86,8 @@ spec:
                 sed -E -n -e '/^ *\[/q' -e "/$own/p" node.toml > node.toml.new
                 printf '%s\n' "$settings" >> node.toml.new
               elif grep -q '^disk = ' node.toml.new && ! [ -e "data-$node" ]; then
-                # The file names a disk that was made with it, as by `restore`. An empty one would lack the data.
-                echo "waiting for the folder data-$node that was made with node-$node.toml: docs/operating/kubernetes.md, 'Restore'" >&2
+                # The configuration names a disk that already exists, as after `restore`. A new disk would lack the data.
+                echo "waiting for the directory data-$node that was created with node-$node.toml: docs/operating/kubernetes.md, 'Restore'" >&2
                 trap 'exit 143' TERM
                 until [ -e "data-$node" ]; do sleep 1; done
               fi
@@ -106,16 +106,16 @@ spec:
       containers:
         - name: node
           image: consensus
-          # An operator who has made the file `rejoin` replaces the node's lost disk: docs/operating/lost-disk.md.
-          # Each start tries again until the group has readmitted the node: then node.toml names another disk.
+          # To replace a lost disk, an operator creates the file `rejoin`: docs/operating/lost-disk.md.
+          # Each start retries until the group has readmitted the node, which changes `disk` in node.toml.
           command: ["/bin/sh", "-euc"]
           args:
             - |
               cd /var/lib/consensus
               disk=$(grep '^disk = ' node.toml || true)
               if [ -e rejoin ]; then
-                # Without a certificate each start would fail, and no command reaches a container that does not run.
-                if [ -e operator ]; then echo "$disk" > rejoining; else echo 'rejoin: no folder `operator`' >&2; fi
+                # Without an operator certificate every start would fail, and `kubectl cp` needs a running container.
+                if [ -e operator ]; then echo "$disk" > rejoining; else echo 'rejoin: no directory `operator`' >&2; fi
                 rm rejoin
               fi
               if [ -e rejoining ] && [ "$disk" != "$(cat rejoining)" ]; then rm rejoining; fi
@@ -132,7 +132,7 @@ spec:
             httpGet: { path: /livez, port: monitor }
             periodSeconds: 10
             failureThreshold: 6
-          # A node reads its whole log before it answers.
+          # A node reads its whole log before it responds.
           startupProbe:
             httpGet: { path: /livez, port: monitor }
             periodSeconds: 5

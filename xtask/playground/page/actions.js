@@ -54,7 +54,7 @@ function nodeActions(recording, node, count) {
     { text: "Power loss", title: "Unsynced writes are lost", step: () => `crash ${name}` },
     { text: "Pause", step: () => `pause ${name}` },
     { text: "Isolate", step: () => `isolate ${name}` },
-    { text: "Mend links", step: () => `mend ${name}-*` },
+    { text: "Repair links", step: () => `mend ${name}-*` },
     { text: "Slow disk", title: "Each sync takes 60 ms", step: () => `disk ${name} takes 60ms` },
   );
   if (contract === "log") {
@@ -74,11 +74,11 @@ function linkActions([a, b]) {
     { text: "Cut", step: () => `cut ${both}` },
     { text: `Cut ${from}→${to}`, step: () => `cut ${from}->${to}` },
     { text: `Cut ${to}→${from}`, step: () => `cut ${to}->${from}` },
-    { text: "Mend", step: () => `mend ${both}` },
+    { text: "Repair", step: () => `mend ${both}` },
     { text: "Slow", title: "Each message takes 80 ms", step: () => `delay ${both} 80ms` },
     { text: "Fast", title: "Each message takes 10 ms", step: () => `delay ${both} 10ms` },
-    { text: "Lose half", step: () => `lose ${both} 50%` },
-    { text: "Lose none", step: () => `lose ${both} 0%` },
+    { text: "Drop half", step: () => `lose ${both} 50%` },
+    { text: "Drop none", step: () => `lose ${both} 0%` },
   ];
 }
 
@@ -87,9 +87,9 @@ function messageActions(message) {
   if (message.end !== null) return [];
   const held = message.due === null;
   return [
-    held ? { text: "Let go", step: one("release") } : { text: "Hold", step: one("hold") },
+    held ? { text: "Release", step: one("release") } : { text: "Hold", step: one("hold") },
     { text: "Deliver now", step: one("deliver") },
-    { text: "Lose", step: one("drop") },
+    { text: "Drop", step: one("drop") },
     { text: "Duplicate", step: one("duplicate") },
   ].map((action) => ({ ...action, alone: true }));
 }
@@ -109,9 +109,9 @@ function say(event) {
     case "wrote": return `${who} writes ${event.lsn}:${text}`;
     case "synced": return `${who} has records up to ${event.lsn} on disk`;
     case "told": return `${who} tells its application:${text}`;
-    case "answered": return `${who} answers:${text}`;
+    case "answered": return `${who} responds:${text}`;
     case "crashed": return `${who} crashes${event.lsn ? `; ${event.lsn} records are lost` : ""}`;
-    case "started": return `${who} starts, run ${event.lsn}`;
+    case "started": return `${who} starts, boot ${event.lsn}`;
     default: return `${who}${text}`;
   }
 }

@@ -191,7 +191,7 @@ await check("after a property is broken a run can be changed from an earlier mom
   await browser.until("state.t > state.chapters.at(-1).begin + 1");
   await browser.ask("play(false); show()");
   await browser.click(node("b"));
-  await browser.click(button("Mend links"));
+  await browser.click(button("Repair links"));
   const lines = await browser.ask("state.recordings[0].lines.map(([text]) => text)");
   assert.ok(lines.includes("mend b-*"), lines.slice(-3).join("; "));
 });

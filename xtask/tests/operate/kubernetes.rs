@@ -143,7 +143,7 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     // Do this before the assertions, so that a waiting script always exits.
     fs::rename(file("secret/data-1"), file("data/data-1")).unwrap();
     let status = preparing.wait().unwrap();
-    assert!(said.contains("waiting for the folder data-1"), "{said}");
+    assert!(said.contains("waiting for the directory data-1"), "{said}");
     assert!(status.success(), "{status}");
     let check = ["node", "--check", "--config", "data/node.toml"];
     pod.directory.ended(0, &check);
