@@ -1,13 +1,14 @@
 //! Recovery from a log whose oldest records were released.
 
-use crate::{bare::Out, cluster::{Node, NodeExt as _, config}};
+use crate::cluster::{Node, NodeExt as _, config};
 
 use consensus_core::{
-    Algorithm as _, Epoch, Index, Input, Lsn, NodeId, Protocol as _, Stepper, Time,
+    Algorithm as _, Epoch, Index, Lsn, Protocol as _,
     contract::replicated_log::{Event, Manifest, SnapshotId},
     log::{EntryKind, Place, Run},
+    sim::manual_cluster::Cluster,
 };
-use raft::{Message, Record};
+use raft::{Message, Raft, Record};
 
 fn append(index: u64, previous_term: u64, term: u64) -> Record {
     let place = Place {
@@ -61,30 +62,26 @@ fn no_entry_is_delivered_until_the_entry_that_it_replaces_is_gone_from_the_disk(
                 vote: None,
             },
         ];
-        let mut raft = Node::with(config(1, 3), disk).protocol;
+        let mut cluster = Cluster::default();
+        let node = Node::recover(config(1, 3), (1..).map(Lsn).zip(disk));
+        cluster.start(1, node.unwrap());
+        cluster.syncs_immediately = false;
         let Record::Append { run } = append(index, 1, 2) else {
             unreachable!()
         };
-        let (from, commit) = (NodeId(2), Index(index));
+        let commit = Index(index);
         let message = Message::Append {
             term: 2,
             run,
             commit,
         };
-        let (mut stepper, mut out) = (Stepper::new(Lsn(3)), Out::default());
-        let has_it = |out: &Out| {
-            let mut events = out.told.iter();
+        let is_delivered = |cluster: &Cluster<Raft>| {
+            let mut events = cluster[1].events.iter();
             events.any(|event| matches!(event, Event::Committed(run) if run.last() == commit))
         };
-        stepper.step(
-            &mut raft,
-            Time::ZERO,
-            [Input::Receive { from, message }],
-            &mut out,
-        );
-        assert_eq!(has_it(&out), is_early, "entry {index}");
-        let written = stepper.take_records().0;
-        stepper.step(&mut raft, Time::ZERO, [Input::Durable(written)], &mut out);
-        assert!(has_it(&out), "entry {index}");
+        cluster.receive(2, 1, message);
+        assert_eq!(is_delivered(&cluster), is_early, "entry {index}");
+        cluster.sync(1);
+        assert!(is_delivered(&cluster), "entry {index}");
     }
 }
