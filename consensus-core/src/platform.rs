@@ -4,6 +4,10 @@
 //! (`net_quic::simulation`) can replace it for the calling thread. Without the feature
 //! `simulated-platform` nothing can be replaced, and every function is a direct call.
 
+mod planted;
+
+pub use planted::NodeBug;
+
 #[cfg(feature = "wal")]
 use crate::storage::wal::{FileSystem, RealFileSystem};
 use core::any::Any;
@@ -34,6 +38,8 @@ pub trait Simulated: Any + Send + Sync + core::fmt::Debug {
     /// Takes an urgent step of every worker. Called in place of blocking until a worker has made
     /// progress, which would deadlock the only thread.
     fn flush_workers(&self);
+    /// The bug that this run plants, if any.
+    fn planted_bug(&self) -> Option<NodeBug>;
 }
 
 /// Work that has a thread of its own in production and runs in steps in a simulation.

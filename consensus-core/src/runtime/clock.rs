@@ -37,6 +37,9 @@ enum Reading {
 impl Clock {
     pub(super) fn start() -> Self {
         match platform::simulated() {
+            Some(_) if platform::NodeBug::SuspendedClock.is_planted() => {
+                Self::with(|_| Duration::ZERO)
+            }
             Some(_) => Self::with(|_| {
                 platform::simulated()
                     .map(|it| it.suspended())

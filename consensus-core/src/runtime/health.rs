@@ -166,6 +166,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             protocol = format!("{warning}; {protocol}");
         }
         let (leader, log) = (self.protocol.leader(), self.protocol.view());
+        if let Some(log) = &log {
+            super::invariants::check_log(self.status.borrow().log.as_ref(), log);
+        }
         self.status.send_replace(Status {
             at: now,
             protocol,

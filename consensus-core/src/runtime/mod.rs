@@ -26,6 +26,7 @@ mod health;
 mod housekeeping;
 mod in_process;
 mod inbox;
+mod invariants;
 mod members;
 mod node;
 mod options;

@@ -11,6 +11,7 @@ use super::{
     handle::Calls,
     housekeeping::Housekeeping,
     inbox::{Inbox, Reads, Taken},
+    invariants,
     node::NodeError,
     options::Options,
     outbound::{Outbound, Records},
@@ -459,6 +460,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     fn durable(&mut self, now: Time, durable: Lsn) {
+        invariants::check_durable(durable, self.effects.last());
         // Open the gate first: the protocol may then claim an `Early::Authority` based on these
         // records.
         self.gate

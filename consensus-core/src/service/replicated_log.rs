@@ -276,6 +276,11 @@ where
                 }
             }
             Event::LeaderChanged { leader, epoch } => {
+                assert!(
+                    epoch >= self.led,
+                    "the epoch went back from {} to {epoch}",
+                    self.led
+                );
                 (self.leader, self.led) = (leader, epoch);
                 self.manager.led(leader, (self.node, self.applied), out);
             }
@@ -366,6 +371,12 @@ where
     fn snapshot(&mut self, now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
         match report {
             SnapshotReport::Kept(manifest) => {
+                assert!(
+                    manifest.index <= self.applied,
+                    "a snapshot at {} was taken of a state at {}",
+                    manifest.index,
+                    self.applied
+                );
                 self.saved(manifest.size);
                 self.kept(out);
                 out.requests
@@ -390,6 +401,12 @@ where
                 out.requests.push(Request::SnapshotFailed { peer, id });
             }
             SnapshotReport::Opened { manifest, chunks } => {
+                assert!(
+                    manifest.index >= self.applied,
+                    "the snapshot at {} would undo the commands up to {}",
+                    manifest.index,
+                    self.applied
+                );
                 let restored = self.restore(chunks, out);
                 if self.failure.is_some() {
                     return;

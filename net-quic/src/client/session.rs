@@ -7,6 +7,7 @@ use crate::transport::deadline;
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Sequence,
+    platform::NodeBug,
     service::{Answer, Refusal, atomic_commit::REMEMBERS_NO_CALLS},
 };
 use rand::RngExt as _;
@@ -168,7 +169,8 @@ impl Client {
         let until = deadline::within(options.timeout);
         let mut is_unknown = false;
         let opened = session.ask(Sequence(0), Bytes::new(), until, &mut is_unknown);
-        session.remembers = opened.await? != REMEMBERS_NO_CALLS;
+        session.remembers =
+            opened.await? != REMEMBERS_NO_CALLS || NodeBug::RepeatedCall.is_planted();
         Ok(session)
     }
 
@@ -231,9 +233,15 @@ impl Session {
         &mut self,
         body: impl Into<Bytes>,
     ) -> impl Future<Output = Result<Bytes, SessionError>> + Send {
-        self.begin();
+        let is_late = NodeBug::LateSequence.is_planted();
+        if !is_late {
+            self.begin();
+        }
         let body = body.into();
         async move {
+            if is_late {
+                self.begin();
+            }
             let until = deadline::within(self.patience);
             self.execute(body, until).await
         }
@@ -341,7 +349,9 @@ impl Session {
                 // An earlier attempt may still be executed, so this rejection is not final. The
                 // next leader may know the outcome.
                 Ok(Answer::Refused(refusal))
-                    if *is_unknown && refusal != Refusal::SessionExpired =>
+                    if *is_unknown
+                        && refusal != Refusal::SessionExpired
+                        && !NodeBug::FinalRejection.is_planted() =>
                 {
                     is_rejected_for_good = true;
                     pause = grow();

@@ -34,7 +34,7 @@ use crate::{
         snapshots::blocking,
     },
 };
-use consensus_core::{GroupId, NodeId, storage::wal::OpenError};
+use consensus_core::{GroupId, NodeId, platform::NodeBug, storage::wal::OpenError};
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind},
@@ -206,7 +206,7 @@ impl Confirmations {
         others: &BTreeSet<NodeId>,
     ) {
         let awaited = self.stored().awaited(group, others);
-        if awaited.is_empty() {
+        if awaited.is_empty() || NodeBug::BlankDisk.is_planted() {
             return;
         }
         let bootstrap = Arc::clone(endpoint.bootstrap());

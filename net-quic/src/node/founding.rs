@@ -13,6 +13,7 @@ use crate::Endpoint;
 
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, Members, NodeId,
+    platform::NodeBug,
     runtime::Runnable,
     storage::{
         GroupRecords,
@@ -259,7 +260,7 @@ fn contradiction(
     let Founders::Nodes(founders) = &founding.founders else {
         return None;
     };
-    let are_same = founders.iter().copied().eq(named.iter());
+    let are_same = founders.iter().copied().eq(named.iter()) || NodeBug::OtherMembers.is_planted();
     (!are_same).then(|| StartError::OtherFounders {
         dir: dir.to_owned(),
         founders: list(founders.iter().copied()),

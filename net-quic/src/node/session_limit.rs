@@ -19,6 +19,7 @@ use crate::{
 };
 use consensus_core::{
     GroupId, Index, NodeId, StateMachine,
+    platform::NodeBug,
     runtime::{Replica, ReplicaWatch},
     service::replicated_log::Limits,
     storage::wal::{FileSystem, OpenError},
@@ -111,7 +112,7 @@ pub(super) async fn begin<S: StateMachine + 'static>(
             })),
         });
         let (known, directory) = read.await?;
-        if let Some(sessions_max) = known {
+        if let Some(sessions_max) = known.filter(|_| !NodeBug::ForgottenSessionLimit.is_planted()) {
             limits.sessions_max = original_limit(sessions_max, limits.sessions_max);
         } else {
             unsaved_in = Some(directory);

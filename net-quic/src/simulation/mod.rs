@@ -36,7 +36,7 @@ pub use cluster::TestCluster;
 pub(crate) use network::{bind, resolve};
 pub use world::{Node, World};
 
-use consensus_core::{NodeId, fault::FaultKind};
+use consensus_core::{NodeId, fault::FaultKind, platform::NodeBug};
 use std::{collections::BTreeMap, io, time::Duration};
 
 /// One run of a test in virtual time.
@@ -45,6 +45,7 @@ pub struct Simulation {
     seed: u64,
     is_traced: bool,
     time_limit: Duration,
+    planted_bug: Option<NodeBug>,
 }
 
 /// The result of a run.
@@ -117,6 +118,7 @@ impl Simulation {
             seed,
             is_traced: false,
             time_limit: Duration::from_secs(3600),
+            planted_bug: None,
         }
     }
 
@@ -131,6 +133,14 @@ impl Simulation {
     #[must_use]
     pub const fn with_time_limit(mut self, limit: Duration) -> Self {
         self.time_limit = limit;
+        self
+    }
+
+    /// Plants an earlier bug of the node in every process, to test the checks of a simulation.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_planted_bug(mut self, bug: Option<NodeBug>) -> Self {
+        self.planted_bug = bug;
         self
     }
 

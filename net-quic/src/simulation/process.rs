@@ -7,7 +7,7 @@ use super::{
 };
 use consensus_core::{
     NodeId,
-    platform::{self, Simulated, Worker},
+    platform::{self, NodeBug, Simulated, Worker},
     storage::wal::FileSystem,
 };
 use std::{
@@ -184,6 +184,10 @@ impl Simulated for Context {
 
     fn flush_workers(&self) {
         self.step_workers(true);
+    }
+
+    fn planted_bug(&self) -> Option<NodeBug> {
+        self.state.planted_bug
     }
 }
 

@@ -21,7 +21,9 @@ pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
         .as_ref()
         .map_or(Path::new("/nonexistent"), TempDir::path);
     let trace = Trace::new(root, simulation.is_traced);
-    let state = Arc::new(State::new(simulation.seed, trace));
+    let mut state = State::new(simulation.seed, trace);
+    state.planted_bug = simulation.planted_bug;
+    let state = Arc::new(state);
     let world = World::new(Arc::clone(&state), root.to_owned());
     let result = directory.map_err(Failure::Io).and_then(|_directory| {
         let run = || run_processes(&world, &state, simulation.time_limit, test);

@@ -4,6 +4,7 @@
 
 use super::{network::Network, trace::Trace};
 use consensus_core::NodeId;
+use consensus_core::platform::NodeBug;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 use std::{
@@ -24,6 +25,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(super) struct State {
+    pub(super) planted_bug: Option<NodeBug>,
     ticks: AtomicU64,
     /// An arbitrary instant that stands for the start of the run.
     origin: Instant,
@@ -35,6 +37,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(seed: u64, trace: Trace) -> Self {
         Self {
+            planted_bug: None,
             ticks: AtomicU64::new(0),
             origin: Instant::now(),
             rng: Mutex::new(Pcg64::seed_from_u64(seed)),

@@ -8,7 +8,7 @@ use super::{
     cluster_settings::exchange::SETTINGS_SINCE,
     shared::Shared,
 };
-use consensus_core::{DiskId, GroupId, NodeId, service::Group};
+use consensus_core::{DiskId, GroupId, NodeId, platform::NodeBug, service::Group};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -139,7 +139,7 @@ impl Bootstrap {
     /// The disk with which `node` bootstrapped `group`, if that is known. Do not call this while
     /// holding the lock of a peer: the registry takes that lock under its own.
     pub(super) fn disk_of(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
-        self.group_disks.get()?(group, node)
+        self.group_disks.get()?(group, node).filter(|_| !NodeBug::BlankDisk.is_planted())
     }
 
     /// Sets where a host looks up the disks with which its groups were bootstrapped.

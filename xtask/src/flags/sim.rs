@@ -2,6 +2,8 @@
 
 use super::{Coordinator, value};
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use consensus_core::platform::NodeBug;
 use std::path::PathBuf;
 
 /// Runs seeds through the deterministic simulator with faults, and checks every safety property.
@@ -42,6 +44,11 @@ pub(crate) struct SimFlags {
     /// and the operator's procedures
     #[arg(long, conflicts_with_all = ["coordinator", "playground"])]
     pub(crate) whole_node: bool,
+
+    /// Plant an earlier bug of the node again, to see whether the seeds find it
+    #[arg(long, value_name = "BUG", requires = "whole_node", value_parser = planted_bug())]
+    pub(crate) plant: Option<NodeBug>,
+
     /// Number of seeds to run, starting at `--first-seed`
     #[arg(long, value_name = "N", default_value_t = 1000, conflicts_with = "seed",
           value_parser = value::count::<u64>(1..=u64::MAX))]
@@ -81,4 +88,10 @@ pub(crate) struct SimFlags {
     /// Print only the results on standard output, as JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+fn planted_bug() -> impl TypedValueParser<Value = NodeBug> {
+    let bugs = || NodeBug::ALL.iter().copied();
+    PossibleValuesParser::new(bugs().map(NodeBug::name))
+        .try_map(move |name| bugs().find(|bug| bug.name() == name).ok_or("no such bug"))
 }

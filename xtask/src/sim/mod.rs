@@ -253,6 +253,9 @@ impl AlgorithmRun<'_> {
         if self.flags.whole_node {
             line.push_str(" --whole-node");
         }
+        if let Some(bug) = self.flags.plant {
+            line.push_str(&format!(" --plant {}", bug.name()));
+        }
         if self.flags.coordinator == Coordinator::Replicated {
             line.push_str(" --coordinator replicated");
         }
@@ -385,6 +388,7 @@ impl AlgorithmRun<'_> {
             operations: flags.operations.into(),
             faults,
             trace: flags.trace,
+            planted_bug: flags.plant,
         };
         let name = flags.shards.map_or(name, |_| TwoPhase::NAME);
         let (title, seeds) = (variant::name(name, self.options), self.seeds());

@@ -42,3 +42,18 @@ fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
         "{trace}"
     );
 }
+
+/// `.ci/planted` tries every bug. Seeds find these two quickly.
+#[test]
+fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
+    for (bug, algorithm) in [("other-members", "paxos"), ("late-sequence", "raft")] {
+        let line = format!("sim --whole-node --algorithm {algorithm} --seeds 10 --plant {bug}");
+        let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(
+            stderr.contains(&format!("--whole-node --plant {bug}")),
+            "{stderr}"
+        );
+    }
+}

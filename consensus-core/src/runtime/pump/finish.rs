@@ -1,7 +1,11 @@
 //! Ends a batch by passing its effects to the transport, the disk, the timers and the application.
 
 use super::{Application, Pump};
-use crate::{Algorithm, GroupId, Lsn, Time, Wire, rest, runtime::Transport, storage::Append};
+use crate::{
+    Algorithm, GroupId, Lsn, Time, Wire, rest,
+    runtime::{Transport, invariants},
+    storage::Append,
+};
 use core::{fmt, mem};
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -48,6 +52,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         self.set_timers(now);
         if let Some(before) = self.outbound.release.take() {
+            invariants::check_release(before, self.gate.durable());
             self.records
                 .disk
                 .release(self.records.reports.group(), before);

@@ -262,6 +262,7 @@ fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
         dir: dir.to_owned(),
     };
     let dir_lock = match files.lock_dir(dir) {
+        _ if platform::NodeBug::UnlockedDirectory.is_planted() => None,
         Ok(None) => return Err(locked()),
         Ok(guard) => guard,
         Err(_) => None,

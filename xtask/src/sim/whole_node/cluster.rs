@@ -47,6 +47,8 @@ pub(crate) struct Cluster {
     successors: Cell<u16>,
     /// The node that is running with a blank or damaged disk, and may therefore fail.
     pub(super) bad_disk: Cell<Option<NodeId>>,
+    /// The same node, if its disk is blank.
+    pub(super) blank_disk: Cell<Option<NodeId>>,
     pub(super) replicas: Replicas,
     pub(super) tally: Rc<RefCell<Tally>>,
 }
@@ -77,6 +79,7 @@ impl Cluster {
             signals: RefCell::default(),
             successors: Cell::new(0),
             bad_disk: Cell::new(None),
+            blank_disk: Cell::new(None),
             replicas: Replicas::default(),
             tally,
         };
@@ -107,6 +110,7 @@ impl Cluster {
             signals: RefCell::default(),
             successors: Cell::new(0),
             bad_disk: Cell::new(None),
+            blank_disk: Cell::new(None),
             replicas: Replicas::default(),
             tally: Rc::clone(&self.tally),
         };

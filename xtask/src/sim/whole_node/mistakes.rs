@@ -1,7 +1,11 @@
 //! Mistaken starts and damaged files, which a node must reject or survive.
 
-use super::cluster::Cluster;
-use consensus_core::runtime::Runnable;
+use super::cluster::{Cluster, NodeConfig};
+use consensus_core::{
+    GroupId, NodeId, kv,
+    runtime::{Runnable, Status},
+    service::replicated_log::Limits,
+};
 use net_quic::node::{Joins, Settings};
 use std::{
     fs, io,
@@ -30,6 +34,42 @@ pub(super) fn make<A: Runnable>(
     // A replicated log keeps its own membership, and ignores the list after the first start.
     let has_record = !cluster.has_logs();
     (has_peers && has_record).then_some("a start without the other initial members")
+}
+
+/// Sometimes gives a start of `node` limits that differ from those of its peers or its last start.
+pub(super) fn change_limits(cluster: &Cluster, node: NodeId, group: GroupId, limits: &mut Limits) {
+    // This node takes reads but no writes. It may reject the retry of a write that another leader
+    // has accepted.
+    if cluster.one_in(8) {
+        limits.command_bytes_max = kv::put(b"k000", b"").len();
+    }
+    // A node that has stored the group's session limit must ignore its own.
+    let directory = match group {
+        GroupId(0) => cluster.dir.data(node),
+        _ => cluster.dir.data(node).join(format!("groups/{}", group.0)),
+    };
+    if directory.join("sessions").exists() && cluster.one_in(4) {
+        limits.sessions_max = 2;
+    }
+}
+
+/// Checks a node that may have been started on a blank disk without a readmission.
+///
+/// # Panics
+/// If the node hears from a leader, which would count it for the disk that it has lost.
+pub(super) fn check_blank_disk_is_ignored(cluster: &Cluster, node: NodeId, status: &Status) {
+    let nodes = cluster.nodes.borrow();
+    // Only an initial member is sure to know the first disks of the others.
+    let is_initial = |config: &NodeConfig| config.joins == Joins::Founds;
+    let is_known = nodes
+        .iter()
+        .any(|(other, config)| *other != node && is_initial(config));
+    if cluster.blank_disk.get() == Some(node) && is_initial(&nodes[&node]) && is_known {
+        assert_eq!(
+            status.leader, None,
+            "node {node} takes part with a blank disk"
+        );
+    }
 }
 
 /// Flips one bit of a random file in the data directory `data`.

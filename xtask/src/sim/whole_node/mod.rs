@@ -21,6 +21,7 @@ use cluster::Cluster;
 use consensus_core::{
     Contract, Violation,
     fault::FaultKind,
+    platform::NodeBug,
     sim::{self, Chance},
 };
 use futures_util::future::{join, try_join};
@@ -51,6 +52,7 @@ pub(super) struct Settings {
     /// None lets the seed choose among those that the algorithm tolerates.
     pub(super) faults: Option<Vec<FaultKind>>,
     pub(super) trace: bool,
+    pub(super) planted_bug: Option<NodeBug>,
 }
 
 /// The result of a seed.
@@ -98,7 +100,8 @@ pub(super) fn run(
             scenario(&cluster, &settings, &faults).await
         }
     };
-    let run = Simulation::new(seed).traced(settings.trace).run(scenario);
+    let simulation = Simulation::new(seed).with_planted_bug(settings.planted_bug);
+    let run = simulation.traced(settings.trace).run(scenario);
     let violation = run
         .result
         .unwrap_or_else(|failure| Err(violation_of(&failure)))

@@ -172,7 +172,9 @@ impl Operator<'_> {
         if cluster.one_in(3) {
             world.note("operator: starts the blank disk without a readmission, by mistake");
             self.format(node)?;
+            cluster.blank_disk.set(Some(node));
             self.run_with_bad_disk(node).await;
+            cluster.blank_disk.set(None);
         }
         self.rejoin(node).await
     }

@@ -172,26 +172,28 @@ impl<A: LogProtocol> Starter<A> {
         Self {
             single: |cluster, settings| {
                 let store = cluster.replicas.new_store(GroupId(0), settings.node);
-                let started = cluster
-                    .dir
-                    .start_with(settings, draw_log_limits(cluster), store);
+                let limits = draw_log_limits(cluster, settings.node, GroupId(0));
+                let started = cluster.dir.start_with(settings, limits, store);
                 Box::pin(async { Ok(Box::new(started.await?) as _) })
             },
             hosted: |cluster, host, settings| {
                 let store = cluster.replicas.new_store(settings.group, host.id());
-                let started = host.start_replica(settings, draw_log_limits(cluster), store);
+                let limits = draw_log_limits(cluster, host.id(), settings.group);
+                let started = host.start_replica(settings, limits, store);
                 Box::pin(async { Ok(Box::new(started.await?) as _) })
             },
         }
     }
 }
 
-fn draw_log_limits(cluster: &Cluster) -> replicated_log::Limits {
-    replicated_log::Limits {
+fn draw_log_limits(cluster: &Cluster, node: NodeId, group: GroupId) -> replicated_log::Limits {
+    let mut limits = replicated_log::Limits {
         snapshot_bytes: 512 << cluster.random(0..=7),
         snapshot_growth_percent: cluster.pick(&[0, 50]),
         ..cluster.dir.log_limits()
-    }
+    };
+    mistakes::change_limits(cluster, node, group, &mut limits);
+    limits
 }
 
 fn draw_runtime(cluster: &Cluster, options: &mut runtime::Options) {
@@ -333,6 +335,7 @@ impl<A: Runnable> Program<A> {
                 _ = polls.tick() => None,
             };
             let status = replicas[0].node().status();
+            mistakes::check_blank_disk_is_ignored(cluster, id, &status);
             let epoch = status.log.map_or(Epoch::ZERO, |log| log.epoch);
             leads.set((status.leader == Some(id)).then_some(epoch));
             match signal {

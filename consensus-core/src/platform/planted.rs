@@ -1,0 +1,56 @@
+//! Earlier bugs of the node, which the whole-node simulator can plant again to show that its seeds
+//! find them. A real process is never simulated, so it can have none of them.
+
+use super::simulated;
+
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident => $name:literal,)*) => {
+        /// A bug outside the protocols. Each comment names the commit that fixed it.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[non_exhaustive]
+        pub enum NodeBug {
+            $($(#[$doc])* $bug,)*
+        }
+
+        impl NodeBug {
+            /// Every bug.
+            pub const ALL: &[Self] = &[$(Self::$bug),*];
+
+            /// The bug's name on the command line.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$bug => $name,)*
+                }
+            }
+        }
+    };
+}
+
+bugs! {
+    /// The clock omits suspensions, so a resumed leader trusts an expired lease (`2a391aeb`).
+    SuspendedClock => "suspended-clock",
+    /// Only a file locks the log, so a node starts twice once that is deleted (`1a3ce2d1`).
+    UnlockedDirectory => "unlocked-directory",
+    /// A node starts with other initial members than before (`0ac863c0`).
+    OtherMembers => "other-members",
+    /// No disk IDs are recorded, so a blank disk is taken for an initial member (`0ac863c0`).
+    BlankDisk => "blank-disk",
+    /// A session retries a call although the service does not deduplicate (`8e6b7550`).
+    RepeatedCall => "repeated-call",
+    /// A rejection is reported as final although an earlier attempt may be executed (`8c0f50d9`).
+    FinalRejection => "final-rejection",
+    /// A call gets its sequence number only when its future is first polled (`3b3b1740`).
+    LateSequence => "late-sequence",
+    /// A restarted node uses its configured session limit, not the group's (`a00b70cf`).
+    ForgottenSessionLimit => "forgotten-session-limit",
+}
+
+impl NodeBug {
+    /// Whether this thread runs a simulation that has planted the bug.
+    #[inline]
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        simulated().is_some_and(|process| process.planted_bug() == Some(self))
+    }
+}

@@ -1,0 +1,78 @@
+//! Checks at the boundaries between the protocol and its log. They cost a few comparisons per batch
+//! and stay on in production: a node that stops is safer than one that continues from a state that
+//! cannot exist. No message of a peer can violate them.
+//!
+//! The boundary to the application is checked in [`LogService`](crate::service::replicated_log),
+//! and the order of records in the WAL.
+
+use crate::{Lsn, contract::replicated_log::LogView};
+
+/// Otherwise the gate would release messages that depend on records which were never written.
+#[inline]
+pub(super) fn check_durable(durable: Lsn, written: Lsn) {
+    assert!(
+        durable <= written,
+        "the disk reports record {durable} as durable, but the last record written is {written}"
+    );
+}
+
+/// Otherwise the log would delete records before their replacements survive a crash.
+#[inline]
+pub(super) fn check_release(before: Lsn, durable: Lsn) {
+    assert!(
+        before <= durable.next(),
+        "the protocol releases the records before {before}, but only {durable} is durable"
+    );
+}
+
+/// Compares a replicated log with its state at the previous check.
+pub(super) fn check_log(before: Option<&LogView>, now: &LogView) {
+    assert!(
+        now.base <= now.commit && now.commit <= now.last,
+        "the log is compacted up to {}, committed up to {} and ends at {}",
+        now.base,
+        now.commit,
+        now.last
+    );
+    let Some(before) = before else { return };
+    assert!(
+        before.commit <= now.commit,
+        "the commit index went back from {} to {}",
+        before.commit,
+        now.commit
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Epoch, Index, contract::replicated_log::LogRole};
+    use std::{panic::catch_unwind, vec::Vec};
+
+    fn view(base: u64, commit: u64, last: u64) -> LogView {
+        LogView {
+            role: LogRole::Follower,
+            epoch: Epoch::ZERO,
+            last: Index(last),
+            commit: Index(commit),
+            base: Index(base),
+            bytes: 0,
+            peers: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_log_may_lose_its_tail_but_no_committed_entry() {
+        let holds = |now| catch_unwind(|| check_log(Some(&view(2, 5, 9)), &now)).is_ok();
+        assert!(holds(view(2, 5, 5)) && holds(view(20, 20, 20)));
+        assert!(!holds(view(2, 4, 9)) && !holds(view(2, 5, 4)) && !holds(view(6, 5, 9)));
+    }
+
+    #[test]
+    fn only_written_records_are_durable_and_only_durable_ones_are_released() {
+        check_durable(Lsn(7), Lsn(7));
+        check_release(Lsn(8), Lsn(7));
+        assert!(catch_unwind(|| check_durable(Lsn(8), Lsn(7))).is_err());
+        assert!(catch_unwind(|| check_release(Lsn(9), Lsn(7))).is_err());
+    }
+}
