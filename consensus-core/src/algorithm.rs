@@ -119,9 +119,10 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
-    /// The LSN and size of the newest record that holds the application's whole state. Reclaiming
-    /// the records before it is cheap, whereas later ones would have to be rewritten. None, the
-    /// default, if there is no such record.
+    /// The LSN of the newest record that holds the application's whole state, or zero if there is
+    /// none yet, and the size of that record and of the changes logged since. Reclaiming the
+    /// records before it is cheap, whereas those bytes would have to be rewritten. None, the
+    /// default, if the protocol writes no such records.
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
         None
     }
@@ -134,7 +135,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Like [`recover`](Protocol::recover), but the replicated log keeps only about `log_memory`
     /// bytes of entries in memory, during recovery and afterwards. The driver must then serve the
-    /// reads that [`eviction`](Self::eviction) asks for. Default: there is no limit.
+    /// reads that [`evictions`](Self::evictions) ask for. Default: the limit applies only
+    /// after recovery.
     ///
     /// # Errors
     /// The same as [`recover`](Protocol::recover).
@@ -144,14 +146,30 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
         log_memory: usize,
     ) -> Result<Self, RecoverError> {
-        let _ = log_memory;
-        Self::recover(config, boot, records)
+        let mut protocol = Self::recover(config, boot, records)?;
+        for (_, eviction) in protocol.evictions() {
+            eviction.set_bytes_max(log_memory);
+        }
+        Ok(protocol)
     }
 
     /// The memory limit of its replicated log, and the entries that it needs from the disk. None,
     /// the default, for a protocol that keeps its whole log in memory. Cheap.
     fn eviction(&mut self) -> Option<&mut Eviction> {
         None
+    }
+
+    /// The [`eviction`](Self::eviction) of each replicated log of this node, with the log's number.
+    /// Only a protocol that contains other protocols overrides this and
+    /// [`entries_of`](Self::entries_of). Cheap.
+    fn evictions(&mut self) -> impl Iterator<Item = (usize, &mut Eviction)> {
+        self.eviction().map(|eviction| (0, eviction)).into_iter()
+    }
+
+    /// The [`entries`](Self::entries) in a record, if they belong to the log with this number.
+    fn entries_of(log: usize, record: &Self::Record) -> Option<&Run> {
+        let _ = log;
+        Self::entries(record)
     }
 
     /// The index of the current membership entry. `None` while the initial membership is in effect,

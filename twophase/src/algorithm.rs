@@ -78,8 +78,11 @@ impl Algorithm for TwoPhase {
     }
 
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
-        let (state, at) = self.participant.checkpoint.as_ref()?;
-        Some((at.lsn()?, state.len()))
+        let commits = self.participant.redo.log_bytes();
+        match &self.participant.checkpoint {
+            Some((state, at)) => Some((at.lsn()?, state.len() + commits)),
+            None => Some((Lsn::ZERO, commits)),
+        }
     }
 
     fn describe(&self) -> String {

@@ -9,6 +9,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use consensus_core::{Boot, Effects, IgnoredInEq, Lsn, contract::atomic_commit::Transaction};
 
+/// How many past transactions one message examines. After recovery there is one for each commit
+/// since the checkpoint, and none can be discarded until the resource has applied it again.
+const FORGET_STEP: usize = 1_024;
+
 /// The LSN of the oldest record that some state depends on. Ignored by `Eq` and `Hash`, because it
 /// does not affect protocol behavior.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -58,6 +62,7 @@ impl TwoPhase {
             .participant
             .parts
             .range(first..oldest_live)
+            .take(FORGET_STEP)
             .filter(|(_, part)| part.is_over())
             .map(|(transaction, _)| *transaction)
             .collect();
@@ -87,7 +92,7 @@ impl TwoPhase {
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
         let participant = &mut self.participant;
         let redo = &mut participant.redo;
-        redo.retain(|_, effect| !effect.done);
+        redo.retain(|effect| !effect.done);
         participant
             .by_hand
             .retain(|_, order| redo.contains_key(order));
@@ -292,7 +297,7 @@ impl TwoPhase {
             }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
-        for (order, effect) in redo {
+        for (order, effect) in redo.iter_mut() {
             if !effect.at.is_before(before) {
                 continue;
             }

@@ -434,7 +434,7 @@ impl Participant {
     /// Marks the transaction's heuristic commit, if any, as wrong.
     pub(crate) fn contradict(&mut self, transaction: Transaction) {
         let order = self.by_hand.get(&transaction);
-        if let Some(effect) = order.and_then(|order| self.redo.get_mut(order)) {
+        if let Some(effect) = order.and_then(|order| self.redo.get_mut(*order)) {
             effect.wrong = true;
         }
     }
@@ -461,12 +461,12 @@ impl Participant {
     fn effect_done(&mut self, order: u64, kept: Kept) {
         match kept {
             Kept::Resource => {
-                if let Some(effect) = self.redo.remove(&order) {
+                if let Some(effect) = self.redo.remove(order) {
                     self.by_hand.remove(&effect.transaction);
                 }
             }
             Kept::Log => {
-                if let Some(effect) = self.redo.get_mut(&order) {
+                if let Some(effect) = self.redo.get_mut(order) {
                     effect.done = true;
                 }
             }

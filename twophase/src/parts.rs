@@ -10,6 +10,7 @@ use consensus_core::{
     Boot, IgnoredInEq, NodeId, Time,
     contract::atomic_commit::{Outcome, Transaction, Unresolved},
 };
+use core::ops::Deref;
 
 /// The state of the participant role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -23,7 +24,7 @@ pub(crate) struct Participant {
     /// once. It only avoids a search and is not protocol state.
     pub(crate) asked_again: IgnoredInEq<BTreeSet<NodeId>>,
     /// Commits that no checkpoint covers, keyed by commit order.
-    pub(crate) redo: BTreeMap<u64, Effect>,
+    pub(crate) redo: Redo,
     /// The key in `redo` of each heuristic commit. The transaction's `Part` also has it, but may be
     /// overwritten with the actual outcome and discarded before the resource is done.
     pub(crate) by_hand: BTreeMap<Transaction, u64>,
@@ -113,6 +114,59 @@ pub(crate) struct Effect {
     pub(crate) wrong: bool,
     /// The oldest record that this commit depends on.
     pub(crate) at: At,
+}
+
+/// Roughly the log space that a commit's records take in addition to its redo data.
+const COMMIT_BYTES: usize = 128;
+
+/// Commits keyed by commit order, with a running total of their size.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Redo {
+    effects: BTreeMap<u64, Effect>,
+    bytes: usize,
+}
+
+impl Deref for Redo {
+    type Target = BTreeMap<u64, Effect>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.effects
+    }
+}
+
+impl Redo {
+    /// The approximate log space of the commits.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.bytes + COMMIT_BYTES * self.effects.len()
+    }
+
+    pub(crate) fn insert(&mut self, order: u64, effect: Effect) {
+        self.bytes += effect.redo.len();
+        if let Some(replaced) = self.effects.insert(order, effect) {
+            self.bytes -= replaced.redo.len();
+        }
+    }
+
+    pub(crate) fn remove(&mut self, order: u64) -> Option<Effect> {
+        let effect = self.effects.remove(&order)?;
+        self.bytes -= effect.redo.len();
+        Some(effect)
+    }
+
+    pub(crate) fn retain(&mut self, keep: impl Fn(&Effect) -> bool) {
+        self.effects.retain(|_, effect| keep(effect));
+        self.bytes = self.effects.values().map(|effect| effect.redo.len()).sum();
+    }
+
+    /// The caller must not change the redo data.
+    pub(crate) fn get_mut(&mut self, order: u64) -> Option<&mut Effect> {
+        self.effects.get_mut(&order)
+    }
+
+    /// The caller must not change the redo data.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Effect)> {
+        self.effects.iter_mut()
+    }
 }
 
 impl Part {

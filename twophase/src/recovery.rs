@@ -89,7 +89,7 @@ impl TwoPhase {
             Record::Checkpoint { state, open } => {
                 let participant = &mut self.participant;
                 let redo = &mut participant.redo;
-                redo.retain(|_, effect| open.contains(&effect.transaction));
+                redo.retain(|effect| open.contains(&effect.transaction));
                 let by_hand = &mut participant.by_hand;
                 by_hand.retain(|_, order| redo.contains_key(order));
                 self.participant.checkpoint = Some((state, At::new(lsn)));
@@ -212,7 +212,9 @@ impl TwoPhase {
                 wrong,
                 at,
             };
-            self.participant.redo.entry(order).or_insert(effect);
+            if !self.participant.redo.contains_key(&order) {
+                self.participant.redo.insert(order, effect);
+            }
             if rewritten {
                 // A rewritten record may be the last trace of a heuristic commit. If that commit
                 // was wrong, an abort record precedes it.

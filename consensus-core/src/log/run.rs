@@ -263,6 +263,15 @@ struct Placed {
     ends: Ends,
 }
 
+/// The owner of a [`Bytes`] that points into a run.
+struct Buffer(Arc<Placed>);
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.payloads
+    }
+}
+
 /// Consecutive entries that one leader appended in one epoch. A run is two words in size and
 /// reference-counted, so its payloads are never copied when it is moved or cloned.
 ///
@@ -413,6 +422,12 @@ impl Run {
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + '_ {
         let (skip, count) = (self.skip as usize, self.count());
         part(&self.shared.payloads, self.shared.ends.inner(), skip, count)
+    }
+
+    /// Like [`Run::iter`], but each payload keeps this run's buffer alive instead of borrowing it.
+    pub(crate) fn shared_payloads(&self) -> impl Iterator<Item = Bytes> + '_ {
+        let buffer = Bytes::from_owner(Buffer(self.shared.clone()));
+        self.iter().map(move |payload| buffer.slice_ref(payload))
     }
 
     /// The entries whose indexes are in `range`, sharing this run's buffer. `None` if there are

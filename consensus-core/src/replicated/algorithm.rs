@@ -2,10 +2,14 @@
 
 use super::{
     Config, Hosting, Options, Replicated, ReplicatedInvariants, Timer, config::part_within,
+    host::Host,
 };
 use crate::{
-    Algorithm, Boot, Contract, Dependency, Epoch, Members, NodeId, Timeouts, algorithm::Described,
-    contract::atomic_commit::Unresolved, fault::FaultKind,
+    Algorithm, Boot, Contract, Dependency, Epoch, Members, NodeId, Timeouts,
+    algorithm::Described,
+    contract::atomic_commit::Unresolved,
+    fault::FaultKind,
+    log::{Eviction, Run},
 };
 use alloc::{format, string::String, vec, vec::Vec};
 use core::ops::RangeInclusive;
@@ -123,6 +127,15 @@ impl<H: Hosting> Algorithm for Replicated<H> {
 
     fn warning(&self) -> Option<String> {
         self.replica()?.replica().warning()
+    }
+
+    fn evictions(&mut self) -> impl Iterator<Item = (usize, &mut Eviction)> {
+        let hosts = self.host.iter_mut();
+        hosts.filter_map(|host| Some((0, host.protocol.eviction()?)))
+    }
+
+    fn entries_of(_: usize, record: &Self::Record) -> Option<&Run> {
+        Host::<H::Group, H::Outer>::entries(record)
     }
 
     fn leader_epoch(&self) -> Epoch {

@@ -5,6 +5,7 @@
 
 use super::{
     Message, Record, Timer,
+    compaction::Mark,
     inner::{Inner, Names},
     log::Log,
     pieces::{Found, Unwritten},
@@ -16,6 +17,7 @@ use crate::{
     RecoverError, Time,
     admission::OwnDisk,
     contract::replicated_log::{self, Membership},
+    log::{Eviction, Run},
     sorted::SortedMap,
 };
 use alloc::{collections::VecDeque, vec::Vec};
@@ -71,8 +73,12 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) rewritten: usize,
     /// Bytes of commands since this replica's newest snapshot.
     pub(super) uncompacted: usize,
+    /// The applied entries since then at which a trailing snapshot can be taken, oldest first.
+    pub(super) marks: VecDeque<Mark>,
     /// The LSN of the disk's last reclaim request.
-    reclaimed: Lsn,
+    pub(super) reclaimed: Lsn,
+    /// Whether a reclaim request justifies writing a large snapshot.
+    pub(crate) may_rewrite: bool,
     pub(super) role: Role<P>,
     /// The group's leader, as far as this replica knows.
     pub(crate) leader: Option<NodeId>,
@@ -166,19 +172,7 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
             // The ID is a machine's. The hosted node may use other IDs for its peers, so it is not
             // told.
             Input::Unreachable(node) => self.group(now, Input::Unreachable(node), effects),
-            Input::Reclaim(before) => {
-                self.reclaim_snapshots(before, effects);
-                self.group(now, Input::Reclaim(before), effects);
-                // A repeated request means that nothing was released. Only a snapshot releases the
-                // group's entries, and a quiet group would not take one by itself while other
-                // groups grow the machine's log.
-                let is_again = core::mem::replace(&mut self.reclaimed, before) == before;
-                // Skip it during a transfer: the receiver needs the following entries, so a newer
-                // snapshot would free none.
-                if is_again && self.group.released < before && self.sent.is_empty() {
-                    self.compact(effects);
-                }
-            }
+            Input::Reclaim(before) => self.on_reclaim(now, before, effects),
         }
     }
 
@@ -253,7 +247,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             fresh: 0,
             rewritten: 0,
             uncompacted: 0,
+            marks: VecDeque::new(),
             reclaimed: Lsn::ZERO,
+            may_rewrite: true,
             role: Role::Idle,
             leader: None,
             hands_over: false,
@@ -276,7 +272,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         })
     }
 
-    fn group(&mut self, now: Time, input: Input<G>, effects: &mut Effects<Self>) {
+    pub(super) fn group(&mut self, now: Time, input: Input<G>, effects: &mut Effects<Self>) {
         self.group.handle(now, input, &Self::GROUP, effects);
         self.spread_group(effects);
     }
@@ -315,6 +311,19 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         &self.group.protocol
     }
 
+    /// See [`Algorithm::eviction`].
+    pub(crate) fn eviction(&mut self) -> Option<&mut Eviction> {
+        self.group.protocol.eviction()
+    }
+
+    /// The group's entries in a record.
+    pub(crate) fn entries(record: &<Self as Protocol>::Record) -> Option<&Run> {
+        match record {
+            Record::Group(record) => G::entries(record),
+            Record::Own(_) | Record::Snapshot { .. } => None,
+        }
+    }
+
     /// See [`Algorithm::set_own_disk`].
     pub(crate) fn set_own_disk(&mut self, disk: OwnDisk) {
         self.group.protocol.set_own_disk(disk);
@@ -329,7 +338,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// The number of records of the hosted node that are kept here.
     pub(crate) fn records(&self) -> usize {
-        self.log.records.len()
+        self.log.count()
     }
 
     fn receive(

@@ -15,6 +15,9 @@ use crate::{
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
+/// The buffer space that is reserved for a record before its size is known.
+const ENCODED_BYTES: usize = 256;
+
 /// The condition under which an LSN of the hosted node counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Wait {
@@ -214,17 +217,24 @@ impl<P: Algorithm> Hosted<P> {
 
     /// Queues all unproposed records for proposal.
     pub(super) fn write(&mut self) {
-        for (lsn, record) in self.unproposed.drain(..) {
-            let mut encoded = Vec::new();
+        // One buffer for all records, which is dropped once they are proposed.
+        let mut encoded = Vec::with_capacity(ENCODED_BYTES * self.unproposed.len());
+        let encode = |(lsn, record): (Lsn, P::Record)| {
+            let start = encoded.len();
             record.encode(&mut encoded);
-            let writing = Writing {
+            (lsn, start..encoded.len())
+        };
+        let records: Vec<_> = self.unproposed.drain(..).map(encode).collect();
+        let encoded = Bytes::from(encoded);
+        for (lsn, range) in records {
+            self.proposals.push(Writing {
                 run: self.run,
                 previous: self.previous,
                 lsn,
-                record: Bytes::from(encoded),
+                record: encoded.slice(range),
                 part: self.part,
-            };
-            writing.each(|command, reached| self.proposals.push(command, reached));
+                at: 0,
+            });
             self.previous = lsn;
         }
         self.waiting.push_back((self.previous, Wait::Committed));

@@ -3,6 +3,7 @@
 
 use crate::{Effects, Input, Lsn, NodeId, Protocol, Time};
 use alloc::vec::Vec;
+use core::{ops::RangeInclusive, time::Duration};
 
 /// A protocol and the effects that the outer protocol has not yet taken over.
 #[derive(Clone)]
@@ -17,6 +18,11 @@ pub(crate) struct Inner<P: Protocol> {
 pub(crate) trait Naming<P: Protocol, O: Protocol> {
     fn record(&self, record: P::Record) -> O::Record;
     fn timer(&self, timer: P::Timer) -> O::Timer;
+
+    /// The delay with which the outer protocol sets a timer. Default: the requested one.
+    fn delay(&self, _: P::Timer, delay: RangeInclusive<Duration>) -> RangeInclusive<Duration> {
+        delay
+    }
 }
 
 /// A `Naming` made of two functions.
@@ -83,7 +89,10 @@ impl<P: Protocol> Inner<P> {
         outer.forced = outer.forced.max(effects.forced);
         if effects.has_timers() {
             let timers = effects.timers.drain(..);
-            let timers = timers.map(|(timer, range)| (names.timer(timer), range));
+            let timers = timers.map(|(timer, range)| {
+                let range = range.map(|range| names.delay(timer, range));
+                (names.timer(timer), range)
+            });
             outer.timers.extend(timers);
         }
         if let Some(before) = effects.release.take() {

@@ -125,12 +125,11 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
             // The replica has restarted or restored a snapshot.
             *seen = Lsn::ZERO;
         }
-        let first = host.log.records.partition_point(|(lsn, _)| *lsn <= *seen);
-        *seen = host.log.last;
-        for (lsn, record) in &host.log.records[first..] {
+        let compared = core::mem::replace(seen, host.log.last);
+        for (lsn, record) in host.log.records_after(compared) {
             self.judged[0] += 1;
-            match self.disk.get(lsn) {
-                Some(known) if known == record => {}
+            match self.disk.get(&lsn) {
+                Some(known) if *known == record => {}
                 Some(known) => {
                     return Err(Violation {
                         property: "one_disk",
@@ -140,8 +139,8 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
                     });
                 }
                 None => {
-                    self.disk.insert(*lsn, record.clone());
-                    outer.durable(self.hosted, record)?;
+                    outer.durable(self.hosted, &record)?;
+                    self.disk.insert(lsn, record);
                 }
             }
         }

@@ -5,9 +5,13 @@ use super::{
     part::{Begun, Long},
     proposals::Reached,
 };
-use crate::{Boot, DecodeError, Decoder, Field, Lsn, NodeId, Wire};
+use crate::{Boot, DecodeError, Decoder, Field, Lsn, NodeId, Wire, wire::put_payload};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
+use core::marker::PhantomData;
+
+/// Roughly the bytes that a command or a snapshot adds to each record.
+const RECORD_OVERHEAD: usize = 16;
 
 /// The host that began an incarnation: its machine, the machine's own incarnation, and the attempt
 /// number.
@@ -20,6 +24,8 @@ pub(super) enum Applied {
     Began(Holder),
     /// A record is durable.
     Wrote(Lsn),
+    /// The records up to this one were released.
+    Released(Lsn),
     /// No effect that a host waits for.
     Nothing,
 }
@@ -31,25 +37,41 @@ pub(super) struct Log<R> {
     pub(super) holder: Option<Holder>,
     /// The last record that took effect.
     pub(super) last: Lsn,
-    /// The records that have not been released.
-    pub(super) records: Vec<(Lsn, R)>,
-    /// The encoded size of each of `records`, and the sum.
-    sizes: VecDeque<usize>,
+    /// The records that have not been released. They are valid encodings of `R`, and share the
+    /// buffers of the group's entries: decoded, they would take several times the memory.
+    records: VecDeque<(Lsn, Bytes)>,
+    /// The total size of `records`.
     bytes: usize,
     begun: Begun,
+    record: PhantomData<fn() -> R>,
+}
+
+/// The state of a log between two records, without the records themselves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Position {
+    run: Boot,
+    holder: Option<Holder>,
+    pub(super) last: Lsn,
+}
+
+impl<R> From<Position> for Log<R> {
+    /// A log whose records are all released.
+    fn from(Position { run, holder, last }: Position) -> Self {
+        Self {
+            run,
+            holder,
+            last,
+            records: VecDeque::new(),
+            bytes: 0,
+            begun: Begun::default(),
+            record: PhantomData,
+        }
+    }
 }
 
 impl<R> Default for Log<R> {
     fn default() -> Self {
-        Self {
-            run: Boot(0),
-            holder: None,
-            last: Lsn::ZERO,
-            records: Vec::new(),
-            sizes: VecDeque::new(),
-            bytes: 0,
-            begun: Begun::default(),
-        }
+        Position::default().into()
     }
 }
 
@@ -59,14 +81,42 @@ impl<R: Wire> Log<R> {
         (self.last, self.begun.0.len())
     }
 
-    /// The size of the records that have not been released, which is about that of a snapshot.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    /// `None` between two parts of a record.
+    pub(super) fn position(&self) -> Option<Position> {
+        self.begun.0.is_empty().then_some(Position {
+            run: self.run,
+            holder: self.holder,
+            last: self.last,
+        })
+    }
+
+    /// The approximate size of a snapshot, and of the commands that wrote the unreleased records.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + RECORD_OVERHEAD * self.records.len() + self.begun.0.len()
+    }
+
+    /// The number of unreleased records.
+    pub(super) fn count(&self) -> usize {
+        self.records.len()
+    }
+
+    /// The LSN of the unreleased record at `place`, counted from the oldest.
+    pub(super) fn lsn_at(&self, place: usize) -> Option<Lsn> {
+        self.records.get(place).map(|(lsn, _)| *lsn)
+    }
+
+    /// Decodes the unreleased records after `lsn`.
+    pub(super) fn records_after(&self, lsn: Lsn) -> impl Iterator<Item = (Lsn, R)> + '_ {
+        let first = self.records.partition_point(|(held, _)| *held <= lsn);
+        self.records.range(first..).map(|(lsn, bytes)| {
+            let record = R::decode(bytes.clone());
+            (*lsn, record.expect("only valid records are kept"))
+        })
     }
 
     /// Encodes the whole log.
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.bytes + 16 * self.records.len());
+        let mut out = Vec::with_capacity(self.bytes());
         self.run.put(&mut out);
         self.holder.is_some().put(&mut out);
         if let Some((node, boot, attempt)) = self.holder {
@@ -75,14 +125,13 @@ impl<R: Wire> Log<R> {
             attempt.put(&mut out);
         }
         self.last.put(&mut out);
-        let records = self.records.iter().map(|(lsn, record)| {
-            let mut bytes = Vec::new();
-            record.encode(&mut bytes);
-            (*lsn, Bytes::from(bytes))
-        });
-        records.collect::<Vec<_>>().put(&mut out);
+        (self.records.len() as u64).put(&mut out);
+        for (lsn, record) in &self.records {
+            lsn.put(&mut out);
+            record.put(&mut out);
+        }
         if !self.begun.0.is_empty() {
-            Bytes::copy_from_slice(&self.begun.0).put(&mut out);
+            put_payload(&self.begun.0, &mut out);
         }
         out.into()
     }
@@ -101,9 +150,9 @@ impl<R: Wire> Log<R> {
         };
         let last = Field::take(&mut input)?;
         let records = Vec::<(Lsn, Bytes)>::take(&mut input)?;
-        let sizes: VecDeque<_> = records.iter().map(|(_, record)| record.len()).collect();
-        let records = records.into_iter();
-        let records = records.map(|(lsn, record)| Ok((lsn, R::decode(record)?)));
+        for (_, record) in &records {
+            R::decode(record.clone())?;
+        }
         let begun = match input.remaining() {
             0 => Begun::default(),
             _ => Begun(Bytes::take(&mut input)?.into()),
@@ -112,10 +161,10 @@ impl<R: Wire> Log<R> {
             run,
             holder,
             last,
-            records: records.collect::<Result<_, DecodeError>>()?,
-            bytes: sizes.iter().sum(),
-            sizes,
+            bytes: records.iter().map(|(_, record)| record.len()).sum(),
+            records: records.into(),
             begun,
+            record: PhantomData,
         };
         input.finish("Snapshot")?;
         Ok(log)
@@ -123,8 +172,7 @@ impl<R: Wire> Log<R> {
 
     /// Applies the next command of the group's log. An undecodable command was not written by a
     /// host, and is ignored.
-    pub(super) fn apply(&mut self, command: &[u8]) -> Applied {
-        let command = Bytes::copy_from_slice(command);
+    pub(super) fn apply(&mut self, command: Bytes) -> Applied {
         match Command::decode(command.clone()) {
             Ok(Command::Begin {
                 node,
@@ -144,9 +192,12 @@ impl<R: Wire> Log<R> {
             }) if run == self.run && previous == self.last => self.write(lsn, record),
             Ok(Command::Release { run, before }) if run == self.run => {
                 let old = self.records.partition_point(|(lsn, _)| *lsn < before);
-                self.records.drain(..old);
-                self.bytes -= self.sizes.drain(..old).sum::<usize>();
-                Applied::Nothing
+                let mut applied = Applied::Nothing;
+                for (lsn, record) in self.records.drain(..old) {
+                    self.bytes -= record.len();
+                    applied = Applied::Released(lsn);
+                }
+                applied
             }
             Ok(Command::Write { .. } | Command::Release { .. }) => Applied::Nothing,
             Err(_) => match Long::decode(command) {
@@ -169,17 +220,13 @@ impl<R: Wire> Log<R> {
     }
 
     fn write(&mut self, lsn: Lsn, record: Bytes) -> Applied {
-        let size = record.len();
-        match R::decode(record) {
-            Ok(record) => {
-                self.last = lsn;
-                self.sizes.push_back(size);
-                self.bytes += size;
-                self.records.push((lsn, record));
-                Applied::Wrote(lsn)
-            }
-            Err(_) => Applied::Nothing,
+        if R::decode(record.clone()).is_err() {
+            return Applied::Nothing;
         }
+        self.last = lsn;
+        self.bytes += record.len();
+        self.records.push_back((lsn, record));
+        Applied::Wrote(lsn)
     }
 }
 
@@ -205,14 +252,14 @@ mod tests {
         }
     }
 
-    fn encoded(command: &impl Wire) -> Vec<u8> {
+    fn encoded(command: &impl Wire) -> Bytes {
         let mut bytes = Vec::new();
         command.encode(&mut bytes);
-        bytes
+        bytes.into()
     }
 
     /// A command with some bytes of the record, from incarnation `run`.
-    fn part(run: u32, bytes: core::ops::Range<usize>) -> Vec<u8> {
+    fn part(run: u32, bytes: core::ops::Range<usize>) -> Bytes {
         let whole = encoded(&fact());
         let end = bytes.end.min(whole.len());
         encoded(&Long::Part {
@@ -228,7 +275,7 @@ mod tests {
     /// A log in which one incarnation has begun.
     fn begun() -> Log<Fact> {
         let mut log = Log::default();
-        log.apply(&encoded(&Command::Begin {
+        log.apply(encoded(&Command::Begin {
             node: NodeId(1),
             boot: Boot(1),
             attempt: 1,
@@ -239,12 +286,12 @@ mod tests {
     #[test]
     fn a_record_in_parts_counts_when_all_have_come() {
         let mut log = begun();
-        assert_eq!(log.apply(&part(1, 0..5)), Applied::Nothing);
-        assert_eq!(log.records, []);
+        assert_eq!(log.apply(part(1, 0..5)), Applied::Nothing);
+        assert_eq!(log.count(), 0);
         // A replica that receives a snapshot between two parts can complete the record.
         let mut log = Log::<Fact>::decode(log.encode()).expect("it was just encoded");
-        assert_eq!(log.apply(&part(1, 5..99)), Applied::Wrote(Lsn(1)));
-        assert_eq!(log.records, [(Lsn(1), fact())]);
+        assert_eq!(log.apply(part(1, 5..99)), Applied::Wrote(Lsn(1)));
+        assert!(log.records_after(Lsn::ZERO).eq([(Lsn(1), fact())]));
         assert_eq!(Log::decode(log.encode()).as_ref(), Ok(&log));
     }
 
@@ -257,9 +304,9 @@ mod tests {
         ] {
             let mut log = begun();
             for part in parts {
-                assert_eq!(log.apply(&part), Applied::Nothing);
+                assert_eq!(log.apply(part), Applied::Nothing);
             }
-            assert_eq!((log.last, log.records), (Lsn::ZERO, vec![]));
+            assert_eq!((log.last, log.count()), (Lsn::ZERO, 0));
         }
     }
 }

@@ -41,8 +41,9 @@
 //!   sent to them whole.
 //! - A replica keeps the records that the hosted node has not released
 //!   ([`Options::reclaim_every`]), and the group's log entries since its last snapshot
-//!   ([`Options::compact_every`]). A snapshot is written in pieces, and sent to a lagging replica
-//!   in messages of [`Options::snapshot_part`] bytes.
+//!   ([`Options::compact_every`]). The group's log is truncated behind released records, without
+//!   copying the others. A snapshot that does hold records is written in pieces, and sent to a
+//!   lagging replica in messages of [`Options::snapshot_part`] bytes.
 //! - Requests that are pending when an incarnation ends get no response. Either the service is
 //!   notified through [`Hosting::moved`], or requesters need a timeout.
 //!
@@ -52,6 +53,7 @@
 
 mod algorithm;
 pub mod command;
+mod compaction;
 pub(crate) mod config;
 pub(crate) mod host;
 mod hosted;

@@ -2,7 +2,7 @@
 //! size of a log entry.
 
 use super::{command::Command, proposals::Reached};
-use crate::{Boot, Lsn, Wire as _, codec};
+use crate::{Boot, Lsn, Wire as _, codec, log::Commands};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -29,6 +29,7 @@ codec! {
 }
 
 /// Encodes one record as a sequence of commands.
+#[derive(Clone, Debug)]
 pub(super) struct Writing {
     pub(super) run: Boot,
     /// The preceding record.
@@ -37,47 +38,55 @@ pub(super) struct Writing {
     pub(super) record: Bytes,
     /// Bytes per command if the record must be split.
     pub(super) part: usize,
+    /// The bytes of the record that are in commands already.
+    pub(super) at: usize,
 }
 
 impl Writing {
-    /// Calls `push` with each command and the log position after it.
+    /// The bytes of the record that the next command carries.
     ///
     /// Hosts of the first release skip a [`Long::Part`], and thus every later record. So any record
     /// that they could write must still be a single command. The transport's largest message is
     /// eight parts, less a sixteenth of a part for the envelope.
-    pub(super) fn each(self, mut push: impl FnMut(&[u8], Reached)) {
-        let Self {
-            run,
-            previous,
-            lsn,
-            record,
-            part,
-        } = self;
-        let mut bytes = Vec::new();
-        if record.len() <= part.saturating_mul(8) - part / 16 {
+    pub(super) fn next_bytes(&self) -> usize {
+        match self.record.len() <= self.part.saturating_mul(8) - self.part / 16 {
+            true => self.record.len(),
+            false => self.part.min(self.record.len() - self.at),
+        }
+    }
+
+    /// Whether the whole record is in commands.
+    pub(super) const fn is_complete(&self) -> bool {
+        self.at == self.record.len()
+    }
+
+    /// Appends the next command to `commands`, and returns the log position after it.
+    pub(super) fn push_next(&mut self, commands: &mut Commands) -> Reached {
+        let (run, previous, lsn, at) = (self.run, self.previous, self.lsn, self.at);
+        self.at += self.next_bytes();
+        let (bytes, is_last) = (self.record.slice(at..self.at), self.is_complete());
+        if at == 0 && is_last {
             let command = Command::Write {
                 run,
                 previous,
                 lsn,
-                record,
+                record: bytes,
             };
-            command.encode(&mut bytes);
-            return push(&bytes, (lsn, 0));
-        }
-        for at in (0..record.len()).step_by(part) {
-            let end = record.len().min(at + part);
-            let is_last = end == record.len();
-            let long = Long::Part {
+            commands.push_with(|out| command.encode(out));
+        } else {
+            let part = Long::Part {
                 run,
                 previous,
                 lsn,
                 at: at as u64,
                 is_last,
-                bytes: record.slice(at..end),
+                bytes,
             };
-            bytes.clear();
-            long.encode(&mut bytes);
-            push(&bytes, if is_last { (lsn, 0) } else { (previous, end) });
+            commands.push_with(|out| part.encode(out));
+        }
+        match is_last {
+            true => (lsn, 0),
+            false => (previous, self.at),
         }
     }
 }
@@ -107,16 +116,17 @@ mod tests {
 
     /// The commands for a record of `length` bytes, with the default `snapshot_part`.
     fn commands(length: usize) -> Vec<Bytes> {
-        let writing = Writing {
+        let mut writing = Writing {
             run: Boot(1),
             previous: Lsn(4),
             lsn: Lsn(5),
             record: alloc::vec![7; length].into(),
             part: 1 << 20,
+            at: 0,
         };
-        let mut commands = Vec::new();
-        writing.each(|command, _| commands.push(Bytes::copy_from_slice(command)));
-        commands
+        let mut commands = Commands::default();
+        while writing.push_next(&mut commands) != (Lsn(5), 0) {}
+        commands.iter().map(Bytes::copy_from_slice).collect()
     }
 
     /// A replica of that release cannot read split records.

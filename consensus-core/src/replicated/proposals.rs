@@ -4,11 +4,14 @@
 //! be a single disk write, and a leader considers its disk hung if a write is pending for an
 //! election timeout.
 
+use super::part::Writing;
 use crate::{Lsn, log::Commands};
 use alloc::collections::VecDeque;
 
 /// Maximum bytes of commands that are merged into one proposal.
 const PROPOSAL_BYTES_MAX: usize = 1 << 20;
+/// An upper bound on the bytes that a command adds to its record.
+const ENVELOPE_BYTES: usize = 48;
 /// Further proposals wait while this many bytes are in flight. A disk writes that much in tens of
 /// milliseconds.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
@@ -28,23 +31,15 @@ struct Proposal {
 /// A host's queued and in-flight proposals, in order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Proposals {
-    waiting: VecDeque<(Commands, Reached)>,
+    /// Records become commands only when they are proposed, so a large one is never held twice.
+    waiting: VecDeque<Writing>,
     in_flight: VecDeque<Proposal>,
 }
 
 impl Proposals {
-    /// Queues a command that advances the log to `reached`.
-    pub(super) fn push(&mut self, command: &[u8], reached: Reached) {
-        let last = self.waiting.back_mut();
-        let fits = |(all, _): &&mut (Commands, _)| {
-            all.payload_bytes() + command.len() <= PROPOSAL_BYTES_MAX
-        };
-        if let Some((commands, end)) = last.filter(fits) {
-            commands.push(command);
-            *end = reached;
-        } else {
-            self.waiting.push_back((Commands::one(command), reached));
-        }
+    /// Queues a record.
+    pub(super) fn push(&mut self, writing: Writing) {
+        self.waiting.push_back(writing);
     }
 
     /// Takes the next proposal, unless too many bytes are in flight.
@@ -53,13 +48,36 @@ impl Proposals {
         if bytes >= IN_FLIGHT_BYTES_MAX {
             return None;
         }
-        let (commands, reached) = self.waiting.pop_front()?;
+        let (commands, reached) = self.merge_waiting()?;
         self.in_flight.push_back(Proposal {
             bytes: commands.payload_bytes(),
             reached,
             written: None,
         });
         Some(commands)
+    }
+
+    /// Takes the waiting commands that fit into one proposal, but at least one.
+    fn merge_waiting(&mut self) -> Option<(Commands, Reached)> {
+        let size = |writing: &Writing| writing.next_bytes() + ENVELOPE_BYTES;
+        let mut room = 0;
+        for writing in &self.waiting {
+            if room > 0 && room + size(writing) > PROPOSAL_BYTES_MAX {
+                break;
+            }
+            room += size(writing);
+        }
+        let (mut commands, mut reached) = (Commands::with_room(room), None);
+        while let Some(writing) = self.waiting.front_mut()
+            && (commands.is_empty()
+                || commands.payload_bytes() + size(writing) <= PROPOSAL_BYTES_MAX)
+        {
+            reached = Some(writing.push_next(&mut commands));
+            if writing.is_complete() {
+                self.waiting.pop_front();
+            }
+        }
+        Some((commands, reached?))
     }
 
     /// Notes, at the end of a batch, that all proposals so far are in local records up to `last`.
@@ -87,14 +105,23 @@ impl Proposals {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Boot;
+
+    fn writing(lsn: u64, length: usize) -> Writing {
+        Writing {
+            run: Boot(1),
+            previous: Lsn(lsn - 1),
+            lsn: Lsn(lsn),
+            record: alloc::vec![7; length].into(),
+            part: PROPOSAL_BYTES_MAX,
+            at: 0,
+        }
+    }
 
     #[test]
     fn a_long_record_is_proposed_as_it_is_committed_and_written() {
         let mut proposals = Proposals::default();
-        let part = alloc::vec![7; PROPOSAL_BYTES_MAX];
-        for number in 1..=16 {
-            proposals.push(&part, (Lsn(0), number * PROPOSAL_BYTES_MAX));
-        }
+        proposals.push(writing(1, 16 * PROPOSAL_BYTES_MAX));
         let next = |proposals: &mut Proposals| core::iter::from_fn(|| proposals.next()).count();
         assert_eq!(next(&mut proposals), 4);
         proposals.written(Lsn(9));
@@ -109,7 +136,7 @@ mod tests {
     #[test]
     fn short_commands_share_a_proposal() {
         let mut proposals = Proposals::default();
-        (1..=100).for_each(|lsn| proposals.push(b"a command", (Lsn(lsn), 0)));
+        (1..=100).for_each(|lsn| proposals.push(writing(lsn, 9)));
         assert_eq!(proposals.next().map(|all| all.count()), Some(100));
         assert_eq!(proposals.next(), None);
     }

@@ -1,7 +1,7 @@
 //! Leadership rules: which machine may host, and when an incarnation begins and ends.
 
 use super::{
-    COMPACT_EVERY, Timer,
+    Timer,
     command::Command,
     host::{Host, LogAlgorithm},
     hosted::{Ask, Hosted},
@@ -19,11 +19,15 @@ use core::{ops::RangeInclusive, time::Duration};
 const LAZY: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(100);
 /// The hosted node is asked to reclaim after this many bytes of commands.
 const RECLAIM_BYTES: usize = 16 << 20;
-/// The hosted node's log may be this many times as long as the interval between its checkpoints. It
-/// holds two checkpoints and the commits between them until the older one is released.
-const CHECKPOINT_INTERVALS_MAX: usize = 4;
+/// The hosted node's log may be this many times as large as its checkpoint and the commits since.
+const CHECKPOINT_MULTIPLE_MAX: usize = 4;
 /// How long a leader whose proposal was rejected waits before it proposes a new incarnation.
 const AGAIN: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(60);
+
+/// The time that a new host takes per record and per byte to rebuild the hosted node and its
+/// application, in nanoseconds. About 1.5 times what a shard takes on an EPYC core.
+const RECOVERY_NANOS_PER_RECORD: u64 = 3_000;
+const RECOVERY_NANOS_PER_BYTE: u64 = 4;
 
 /// The token of leadership transfers. It belongs to no incarnation, so a rejection ends none.
 const TRANSFER: Token = Token(0);
@@ -188,25 +192,30 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             "state machine safety: {run:?} is delivered after {}",
             self.applied
         );
+        self.mark();
+        let mut released = None;
         if run.kind() == EntryKind::Command {
-            for command in run.iter() {
-                if let Applied::Began(holder) = self.log.apply(command) {
-                    self.began(now, holder, run.epoch(), effects);
+            for command in run.shared_payloads() {
+                match self.log.apply(command) {
+                    Applied::Began(holder) => self.began(now, holder, run.epoch(), effects),
+                    Applied::Released(lsn) => released = Some(lsn),
+                    Applied::Wrote(_) | Applied::Nothing => {}
                 }
             }
         }
         (self.applied, self.applied_epoch) = (run.last(), run.epoch());
         self.fresh += run.payload_bytes();
         self.uncompacted += run.payload_bytes();
-        let entries = self.applied.0.saturating_sub(self.compacted().0);
-        // A snapshot copies the hosted node's whole log. If that is large, this condition first
-        // holds just after a release, when the copy is smallest.
-        let is_proportionate = self.uncompacted >= growth::by_default(self.log.bytes());
-        // An interval below the default was chosen to keep the log short, whatever that costs.
-        let every = self.config.compact_every;
-        if entries >= every as u64 && (is_proportionate || every < COMPACT_EVERY) {
-            self.compact(effects);
+        if let Some(released) = released {
+            self.compact_released(released, effects);
         }
+        self.compact_if_due(effects);
+    }
+
+    /// An estimate of how long a new host is busy with recovery. A checkpoint takes less.
+    pub(crate) fn recovery_time(&self) -> Duration {
+        let records = RECOVERY_NANOS_PER_RECORD * self.log.count() as u64;
+        Duration::from_nanos(records + RECOVERY_NANOS_PER_BYTE * self.log.bytes() as u64)
     }
 
     /// Handles the committed start of an incarnation. If this machine proposed it, the hosted node
@@ -227,8 +236,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             }
             return;
         }
-        let (config, records) = (self.config.hosted.clone(), self.log.records.clone());
-        match P::recover(config, run, records) {
+        let records = self.log.records_after(Lsn::ZERO);
+        match P::recover(self.config.hosted.clone(), run, records) {
             Ok(protocol) => {
                 let (last, part) = (self.log.last, self.config.snapshot_part);
                 let mut hosted = Hosted::new(protocol, run, epoch, last, part);
@@ -298,7 +307,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// If the hosted node's log has grown large, asks the node to rewrite the live records in its
     /// older half.
     fn reclaim_hosted(&mut self, now: Time) {
-        let (every, records) = (self.config.reclaim_every, &self.log.records);
+        let (every, count) = (self.config.reclaim_every, self.log.count());
         let Role::Hosting(hosted) = &mut self.role else {
             return;
         };
@@ -306,26 +315,30 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         // half of the log would rewrite the checkpoint and those commits again and again, so
         // reclaim exactly up to the checkpoint. If the log grows without a new checkpoint, as with
         // transactions that abort, fall back to the general rule.
-        if let Some((checkpoint, size)) = hosted.protocol.checkpoint()
-            && self.log.bytes() < CHECKPOINT_INTERVALS_MAX * growth::by_default(size)
+        if let Some((checkpoint, live)) = hosted.protocol.checkpoint()
+            && growth::by_default(live) > 0
         {
-            let has_older = records.first().is_some_and(|(lsn, _)| *lsn < checkpoint);
-            if has_older && self.log.last >= checkpoint.max(hosted.reclaim) {
-                (self.fresh, self.rewritten) = (0, 0);
-                hosted.handle(now, Input::Reclaim(checkpoint));
-                hosted.reclaim = hosted.last().next();
+            if self.log.lsn_at(0).is_some_and(|oldest| oldest < checkpoint) {
+                if self.log.last >= checkpoint.max(hosted.reclaim) {
+                    (self.fresh, self.rewritten) = (0, 0);
+                    hosted.handle(now, Input::Reclaim(checkpoint));
+                    hosted.reclaim = hosted.last().next();
+                }
+                return;
             }
-            return;
+            if self.log.bytes() < live.saturating_mul(CHECKPOINT_MULTIPLE_MAX) {
+                return;
+            }
         }
         // Count bytes as well as records, because a snapshot holds them all. Rewritten bytes count
         // as fresh too, so require twice their size, or each reclaim would trigger the next.
         let enough = RECLAIM_BYTES.max(2 * self.rewritten);
-        let is_long = self.fresh >= enough && !records.is_empty();
-        if is_long || (records.len() >= every.max(1) && self.log.last >= hosted.reclaim) {
+        let is_long = self.fresh >= enough && count > 0;
+        if is_long || (count >= every.max(1) && self.log.last >= hosted.reclaim) {
             self.fresh = 0;
-            if let Some((before, _)) = records.get(records.len() / 2) {
+            if let Some(before) = self.log.lsn_at(count / 2) {
                 let already = hosted.written();
-                hosted.handle(now, Input::Reclaim(*before));
+                hosted.handle(now, Input::Reclaim(before));
                 self.rewritten = hosted.written() - already;
             }
             // Only records after the rewritten ones count towards the next reclaim. With more than

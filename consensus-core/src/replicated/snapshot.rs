@@ -1,4 +1,4 @@
-//! Compaction of the group's log. A snapshot is the replica's copy of the hosted node's records.
+//! Snapshots of the group's log. A snapshot is the replica's copy of the hosted node's records.
 //!
 //! A snapshot's [records](super::pieces) precede the group's record that depends on it, so no
 //! prefix of the machine's log has the latter without the former. A lagging replica receives the
@@ -16,7 +16,7 @@ use super::{
     pieces::{Then, Unwritten},
 };
 use crate::{
-    Algorithm, Effects, Index, Lsn, NodeId,
+    Algorithm, Effects, Epoch, Index, Lsn, NodeId,
     contract::replicated_log::{Manifest, Request, SnapshotId},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -92,24 +92,30 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         newest.max().unwrap_or(Index::ZERO)
     }
 
-    /// Takes a snapshot of all applied entries, unless the newest snapshot covers them.
-    pub(super) fn compact(&mut self, effects: &mut Effects<Self>) {
+    /// Whether a snapshot at `index` can be taken now, and would be the newest.
+    pub(super) fn can_snapshot(&self, index: Index) -> bool {
+        self.members.is_some() && index > self.compacted() && self.unwritten.is_empty()
+    }
+
+    /// Writes `state` as the snapshot at the applied entry `index`, whose epoch is `epoch`.
+    pub(super) fn take_snapshot(
+        &mut self,
+        index: Index,
+        epoch: Epoch,
+        state: Bytes,
+        effects: &mut Effects<Self>,
+    ) {
         let Some((_, members)) = self.members.clone() else {
             return;
         };
-        if self.applied <= self.compacted() || !self.unwritten.is_empty() {
-            return;
-        }
-        self.uncompacted = 0;
-        let state = self.log.encode();
         let (node, boot) = (u128::from(self.config.node.0), u128::from(self.boot.0));
         // `members` may come from an entry after the snapshot. The group's protocol replaces it
         // with the membership at the snapshot's index, and only that manifest is sent: see
         // `send_snapshot`.
         let manifest = Box::new(Manifest {
-            id: SnapshotId(node << 112 | boot << 64 | u128::from(self.applied.0)),
-            index: self.applied,
-            epoch: self.applied_epoch,
+            id: SnapshotId(node << 112 | boot << 64 | u128::from(index.0)),
+            index,
+            epoch,
             members,
             coming: Vec::new(),
             size: state.len() as u64,
@@ -287,11 +293,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             );
         };
         (self.log, self.uncompacted) = (log, 0);
+        self.marks.clear();
         self.restored += 1;
         (self.applied, self.applied_epoch) = (manifest.index, manifest.epoch);
         if let Some((node, ..)) = self.log.holder {
             self.found_host(self.log.run, node);
         }
+        // A start that was proposed earlier may precede the release of records that a trailing
+        // snapshot omits.
         self.lose(effects);
     }
 

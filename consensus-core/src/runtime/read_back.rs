@@ -32,8 +32,8 @@ pub(super) struct EntryReader {
     /// `None` if the disk cannot be read while it is written. Nothing is evicted then.
     reader: Option<Arc<dyn RecordReader>>,
     pub(super) limit: LogMemory,
-    /// An unfinished read, and its next record.
-    pending: Option<(ReadBack, Lsn)>,
+    /// An unfinished read, its log, and its next record.
+    pending: Option<(ReadBack, usize, Lsn)>,
     /// The total size of the records that were read for the application or for peers.
     pub(super) bytes: u64,
 }
@@ -108,22 +108,24 @@ impl<A: Algorithm, T> Pump<A, T> {
     /// there was. Reads one portion per call, so that messages are handled in between.
     pub(super) fn read_back(&mut self) -> Result<bool, NodeError> {
         let bytes_max = self.entries.bytes_max();
-        let (Some(reader), Some(eviction)) = (&self.entries.reader, self.protocol.eviction())
-        else {
+        let Some(reader) = &self.entries.reader else {
             return Ok(false);
         };
-        eviction.set_bytes_max(bytes_max);
-        if let Application::Apart(channel, _) = &self.application {
-            // Queued events keep their entries in memory, evicted or not.
-            channel.set_bytes_max(bytes_max as u64);
-            eviction.pause_delivery(channel.is_behind(self.options.events_waiting));
+        for (log, eviction) in self.protocol.evictions() {
+            eviction.set_bytes_max(bytes_max);
+            if let Application::Apart(channel, _) = &self.application {
+                // Queued events keep their entries in memory, evicted or not.
+                channel.set_bytes_max(bytes_max as u64);
+                eviction.pause_delivery(channel.is_behind(self.options.events_waiting));
+            }
+            if self.entries.pending.is_none()
+                && let Some(read) = eviction.wanted()
+            {
+                let first = *read.records().start();
+                self.entries.pending = Some((read, log, first));
+            }
         }
-        let pending = self.entries.pending.take().or_else(|| {
-            let read = eviction.wanted()?;
-            let first = *read.records().start();
-            Some((read, first))
-        });
-        let Some((mut read, next)) = pending else {
+        let Some((mut read, log, next)) = self.entries.pending.take() else {
             return Ok(false);
         };
         let (group, last) = (self.records.reports.group(), *read.records().end());
@@ -131,19 +133,20 @@ impl<A: Algorithm, T> Pump<A, T> {
         let next = records.last().map(|record| record.lsn.next());
         for record in records.into_iter().take_while(|record| record.lsn <= last) {
             self.entries.bytes += record.bytes.len() as u64;
-            if let Some(run) = A::entries(&decode::<A>(record)?) {
+            if let Some(run) = A::entries_of(log, &decode::<A>(record)?) {
                 read.add(run);
             }
         }
-        match next.filter(|next| *next <= last) {
-            Some(next) => self.entries.pending = Some((read, next)),
-            None => eviction
+        if let Some(next) = next.filter(|next| *next <= last) {
+            self.entries.pending = Some((read, log, next));
+        } else if let Some((_, eviction)) = self.protocol.evictions().find(|(it, _)| *it == log) {
+            eviction
                 .load(&read)
                 .map_err(|missing| DiskFailure::Broken {
                     operation: "read",
                     file: format!("the log of group {group}"),
                     reason: missing.to_string(),
-                })?,
+                })?;
         }
         Ok(true)
     }

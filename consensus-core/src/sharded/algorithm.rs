@@ -10,8 +10,9 @@ use crate::{
     algorithm::Described,
     contract::atomic_commit::Unresolved,
     fault::FaultKind,
+    log::{Eviction, Run},
     majority, replicated,
-    replicated::{LogAlgorithm, config::part_within},
+    replicated::{LogAlgorithm, config::part_within, host::Host},
 };
 use alloc::{format, string::String, vec::Vec};
 use core::ops::RangeInclusive;
@@ -86,6 +87,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
             compact_every: chance(1..=60) as usize,
             ..cluster.clone()
         }
+    }
+
+    fn evictions(&mut self) -> impl Iterator<Item = (usize, &mut Eviction)> {
+        let shards = self.shards.iter_mut();
+        shards.filter_map(|(shard, host)| Some((shard.0.into(), host.protocol.eviction()?)))
+    }
+
+    /// Indexes and epochs repeat across shards, so only the shard identifies an entry's log.
+    fn entries_of(log: usize, record: &Self::Record) -> Option<&Run> {
+        Host::<G, C>::entries(&record.record).filter(|_| usize::from(record.shard.0) == log)
     }
 
     fn set_own_disk(&mut self, disk: OwnDisk) {

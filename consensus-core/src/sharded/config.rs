@@ -6,7 +6,7 @@ use super::{
     store::{ITEM_BYTES, Limits},
 };
 use crate::{
-    Members, NodeId, Protocol,
+    Members, NodeId, Protocol, Timeouts,
     replicated::{LogAlgorithm, host::HostConfig},
     sorted::SortedMap,
 };
@@ -32,7 +32,7 @@ pub struct Options<G: LogAlgorithm, C: CommitAlgorithm> {
     pub reclaim_every: usize,
     /// Entries of a group's log that a replica applies before it takes a snapshot and drops them; at least 1.
     /// Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits until those
-    /// entries amount to 1.5 times its size.
+    /// entries amount to 1.5 times its size. Entries before a checkpoint are dropped regardless.
     pub compact_every: usize,
     /// Maximum snapshot bytes per message; at least 1. Reduced on a link where a message would take
     /// more than a second or two. Default: 1 MiB.
@@ -94,6 +94,8 @@ pub struct Config<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) groups: SortedMap<NodeId, G::Config>,
     /// The commit protocol's configuration at one shard, for invariants.
     pub(super) commit: C::Config,
+    /// The timeouts of every group.
+    pub(super) timeouts: Option<Timeouts>,
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
@@ -148,6 +150,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             hosts,
             groups,
             commit: C::config(&commit, shards, NodeId(1))?,
+            timeouts: G::timeouts(&options.group),
             placement,
         })
     }
@@ -193,6 +196,7 @@ where
             placement: self.placement.clone(),
             hosts: self.hosts.clone(),
             groups: self.groups.clone(),
+            timeouts: self.timeouts,
             commit: self.commit.clone(),
         }
     }

@@ -1,7 +1,8 @@
 //! One machine: its shard replicas, and the commit-protocol nodes that it hosts.
 
 use super::{
-    CommitAlgorithm, Config, Event, Message, Record, Request, relay::Reachability, route::Route,
+    CommitAlgorithm, Config, Event, Message, Record, Request, pinning::Pinning,
+    relay::Reachability, route::Route,
 };
 use crate::{
     Boot, Early, Effects, Index, Input, Lsn, NodeId, Protocol, RecoverError, Time,
@@ -11,7 +12,7 @@ use crate::{
     sorted::SortedMap,
 };
 use alloc::{boxed::Box, vec::Vec};
-use core::fmt;
+use core::{fmt, ops::RangeInclusive, time::Duration};
 
 /// Marks an output that depends on no record, and so need not wait for the disk.
 pub(super) const NO_RECORD: Early = Early::Authority(Lsn::ZERO);
@@ -32,6 +33,9 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) routes: SortedMap<NodeId, Route>,
     /// How messages travel to the other machines.
     pub(super) reachability: SortedMap<NodeId, Reachability>,
+    pinning: Pinning,
+    /// The factor by which the groups' timeouts are scaled: see [`Self::update_stretch`].
+    stretch: f64,
     /// The application waits for this machine to transfer all its leaderships.
     hands_over: bool,
     /// The disk of a readmitted machine, while its replicas may have been added without a disk ID.
@@ -76,6 +80,7 @@ pub struct ShardStatus<G, C> {
 struct ShardTag {
     shard: NodeId,
     shards: u32,
+    stretch: f64,
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for ShardTag {
@@ -83,7 +88,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for 
         &self,
         record: replicated::Record<G::Record, C::Record>,
     ) -> Record<G::Record, C::Record> {
-        let Self { shard, shards } = *self;
+        let Self { shard, shards, .. } = *self;
         Record {
             shard,
             shards,
@@ -93,6 +98,18 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for 
     fn timer(&self, timer: replicated::Timer<G::Timer, C::Timer>) -> Timer<G::Timer, C::Timer> {
         let shard = self.shard;
         Timer { shard, timer }
+    }
+    fn delay(
+        &self,
+        timer: replicated::Timer<G::Timer, C::Timer>,
+        delay: RangeInclusive<Duration>,
+    ) -> RangeInclusive<Duration> {
+        match timer {
+            replicated::Timer::Group(timer) if self.stretch > 1.0 && G::is_stretched(timer) => {
+                delay.start().mul_f64(self.stretch)..=delay.end().mul_f64(self.stretch)
+            }
+            _ => delay,
+        }
     }
 }
 
@@ -111,8 +128,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
     ) -> Result<Self, RecoverError> {
         let mut found: SortedMap<NodeId, Vec<_>> = SortedMap::new();
-        let mut last = Lsn::ZERO;
+        let (mut last, mut pinning) = (Lsn::ZERO, Pinning::default());
         for (lsn, record) in records {
+            pinning.count::<G, _>(lsn, &record);
             let Record {
                 shard,
                 shards,
@@ -143,6 +161,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             members: SortedMap::new(),
             routes: SortedMap::new(),
             reachability: SortedMap::new(),
+            pinning,
+            stretch: 1.0,
             hands_over: false,
             unresolved_disk: None,
         })
@@ -159,13 +179,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 self.shard(now, shard, Input::Timer(timer), effects);
             }
             Input::Durable(lsn) => {
+                self.pinning.count_sync();
                 for host in self.shards.values_mut() {
                     host.effects.durable = lsn;
                 }
                 self.each(now, &Input::Durable(lsn), effects);
             }
             Input::Unreachable(node) => self.each(now, &Input::Unreachable(node), effects),
-            Input::Reclaim(before) => self.each(now, &Input::Reclaim(before), effects),
+            Input::Reclaim(before) => self.reclaim(now, before, effects),
         }
     }
 
@@ -174,11 +195,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         let shards: Vec<NodeId> = self.shards.keys().copied().collect();
         let mut released = None;
         for shard in shards {
+            let tag = self.tag(shard);
             let Some(host) = self.shards.get_mut(&shard) else {
                 continue;
             };
-            let shards = self.config.shards();
-            host.flush(now, &ShardTag { shard, shards }, effects);
+            host.flush(now, &tag, effects);
             let (run, least) = (host.protocol.hosted_run(), host.released);
             let (begun, _) = host.protocol.host;
             released = Some(released.map_or(least, |released: Lsn| released.min(least)));
@@ -192,6 +213,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         if let Some(released) = released.filter(|released| *released > Lsn::ZERO) {
             effects.release(released);
         }
+        let first = effects.last.0 + 1 - effects.records.len() as u64;
+        for (record, lsn) in effects.records.iter().zip(first..) {
+            self.pinning.count::<G, _>(Lsn(lsn), record);
+        }
+        self.update_stretch();
         self.resolve_own_disk();
         let mut hosts = self.shards.values();
         if self.hands_over && !hosts.any(|host| host.protocol.hands_over) {
@@ -243,10 +269,30 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         input: Input<Host<G, C>>,
         effects: &mut Effects<Self>,
     ) {
+        let tag = self.tag(shard);
         if let Some(host) = self.shards.get_mut(&shard) {
-            let shards = self.config.shards();
-            host.handle(now, input, &ShardTag { shard, shards }, effects);
+            host.handle(now, input, &tag, effects);
             self.spread(now, shard, effects);
+        }
+    }
+
+    fn tag(&self, shard: NodeId) -> ShardTag {
+        ShardTag {
+            shard,
+            shards: self.config.shards(),
+            stretch: self.stretch,
+        }
+    }
+
+    /// Scales default timeouts so that they outlast the recovery of the largest shard. A machine
+    /// sends no heartbeats for any shard while it recovers one or encodes its checkpoint. With
+    /// shorter timeouts, every new leader would be deposed before it could serve.
+    fn update_stretch(&mut self) {
+        let hosts = self.shards.values();
+        let pause = hosts.map(|host| host.protocol.recovery_time()).max();
+        if let (Some(timeouts), Some(pause)) = (self.config.timeouts, pause) {
+            // Timeouts tolerate a silence of three round trips.
+            self.stretch = timeouts.stretch(pause / 3);
         }
     }
 
@@ -255,6 +301,17 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         for shard in shards {
             self.shard(now, shard, input.clone(), effects);
         }
+    }
+
+    fn reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
+        let hosts = self.shards.values();
+        let total = hosts.map(|host| host.protocol.snapshot_bytes()).sum();
+        let shards = self.shards.len();
+        for (shard, host) in &mut self.shards {
+            let bytes = host.protocol.snapshot_bytes();
+            host.protocol.may_rewrite = self.pinning.justifies(*shard, bytes, shards, total);
+        }
+        self.each(now, &Input::Reclaim(before), effects);
     }
 
     /// The leader of the first local shard that has one. `None` if this machine leads any shard.

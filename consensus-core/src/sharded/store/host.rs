@@ -6,7 +6,7 @@ use super::{
     Item, Limits, Step, Store,
     ask::{Ask, Reply},
     refusal,
-    resource::{Work, decode, encode},
+    resource::{Work, decode},
     shard_of,
 };
 use crate::{
@@ -312,7 +312,7 @@ impl Hosted {
                 steps,
                 refused: None,
             };
-            (shard, encode(&work))
+            (shard, work.encode())
         });
         let work = work.collect();
         let begun = Begun {
@@ -352,7 +352,7 @@ impl Hosted {
             refused: Some(reason),
             ..begun
         };
-        let work = alloc::vec![(self.shard, encode(&work))];
+        let work = alloc::vec![(self.shard, work.encode())];
         self.begin(begun, work, requests);
     }
 

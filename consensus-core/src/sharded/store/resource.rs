@@ -32,6 +32,10 @@ const SEEN_BYTES: usize = 64 << 20;
 const CHECKPOINT_BYTES: usize = 8 << 20;
 /// Roughly the log space that a commit takes in addition to its keys and values.
 const COMMIT_BYTES: usize = 128;
+/// Roughly the checkpoint space that a key's version and lengths take.
+const ITEM_OVERHEAD: usize = 12;
+/// The same for a client's last call.
+const CALL_BYTES: usize = 32;
 
 /// One shard's part of a transaction, as it is sent with the prepare.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,8 +98,10 @@ impl Field for Redo {
     }
 }
 
-pub(super) fn encode(value: &impl Field) -> Bytes {
-    let mut out = Vec::new();
+/// Encodes a value with about `bytes` of keys and values in `items` steps or writes. A buffer that
+/// had to grow would end up twice as large, and redo data is kept until the next checkpoint.
+fn encode(value: &impl Field, items: usize, bytes: usize) -> Bytes {
+    let mut out = Vec::with_capacity(64 + 16 * items + bytes);
     value.put(&mut out);
     out.into()
 }
@@ -138,6 +144,8 @@ pub struct Store {
     /// The bytes of log that commits have taken since the last checkpoint, and its size.
     fresh: usize,
     covers: usize,
+    /// The approximate size of `items` in a checkpoint.
+    item_bytes: usize,
     /// The clients of `calls` in recording order, for eviction. Transaction IDs would give the
     /// wrong order, because a transaction that waited long is recorded late.
     recorded: BTreeMap<u64, ClientId>,
@@ -148,11 +156,32 @@ pub struct Store {
     cuts_immediately: bool,
 }
 
+/// The approximate size of an item in a checkpoint.
+fn stored_bytes(key: &[u8], item: &Item) -> usize {
+    ITEM_OVERHEAD + key.len() + item.value.as_ref().map_or(0, Bytes::len)
+}
+
 fn lock_of_client(client: ClientId) -> u64 {
     hash(&client.0.to_le_bytes())
 }
 
+impl Redo {
+    fn encode(&self) -> Bytes {
+        let writes = self.writes.iter();
+        let sizes = writes.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        encode(self, self.locks.len(), sizes.sum())
+    }
+}
+
 impl Work {
+    pub(super) fn encode(&self) -> Bytes {
+        let sizes = self.steps.iter().map(|step| match step {
+            Step::Put { key, value } | Step::Append { key, value } => key.len() + value.len(),
+            other => other.key().len(),
+        });
+        encode(self, self.steps.len(), sizes.sum())
+    }
+
     /// Whether this work takes a [cut](super::cut).
     const fn is_cut(&self) -> bool {
         self.steps.is_empty() && self.refused.is_none()
@@ -180,6 +209,7 @@ impl Store {
             value_bytes_max: limits.read_bytes_max.saturating_sub(ITEM_BYTES),
             fresh: 0,
             covers: 0,
+            item_bytes: 0,
             recorded: BTreeMap::new(),
             seen: VecDeque::new(),
             // Transactions that wait for a cut are repeated for twice as long.
@@ -327,14 +357,15 @@ impl Store {
         let mut written: BTreeMap<&Bytes, Option<Bytes>> = BTreeMap::new();
         let mut bytes = 0;
         for step in &work.steps {
-            let (key, item) = (step.key(), self.items.get(step.key()));
+            let key = step.key();
+            let item = || self.items.get(key);
             let size = |value: &Option<Bytes>| key.len() + value.as_ref().map_or(0, Bytes::len);
             let replaced = written.get(key).map_or(0, size);
-            let stored = || item.and_then(|item| item.value.clone());
+            let stored = || item().and_then(|item| item.value.clone());
             let mut before = || written.get_mut(key).map_or_else(stored, Option::take);
             let value = match step {
                 Step::Expect { version, .. } => {
-                    if item.and_then(|item| item.version) != *version {
+                    if item().and_then(|item| item.version) != *version {
                         return Err(refusal::CHANGED);
                     }
                     continue;
@@ -380,13 +411,14 @@ impl Store {
             // Vote yes even for reads, because the locks must last until all other shards have
             // theirs.
             Ok(writes) => Vote::Yes {
-                redo: encode(&Redo {
+                redo: Redo {
                     age: work.age,
                     locks: work.locks(),
                     call: work.call,
                     writes,
                     refused: work.refused.clone(),
-                }),
+                }
+                .encode(),
             },
         }
     }
@@ -480,8 +512,12 @@ impl Resource for Store {
                 let item = Item { version, value };
                 let known = self.items.get_mut(&key);
                 self.cuts.overwrite(&key, known.as_deref());
+                self.item_bytes += stored_bytes(&key, &item);
                 match known {
-                    Some(known) => *known = item,
+                    Some(known) => {
+                        self.item_bytes -= stored_bytes(&key, known);
+                        *known = item;
+                    }
                     // Copy the key too, which is never removed.
                     None => drop(self.items.insert(Bytes::copy_from_slice(&key), item)),
                 }
@@ -501,14 +537,20 @@ impl Resource for Store {
 
     fn checkpoint(&mut self) -> Option<Bytes> {
         let is_due = self.applied.len() >= self.checkpoint_every || self.fresh >= CHECKPOINT_BYTES;
-        if !is_due || self.fresh < growth::by_default(self.covers) {
+        // A checkpoint frees only the log that later commits have made obsolete. While commits add
+        // keys, it would be about as large as the log that it replaces.
+        let size = self.item_bytes + CALL_BYTES * self.calls.len();
+        let obsolete = (self.covers + self.fresh).saturating_sub(size);
+        if !is_due || obsolete < growth::by_default(size) {
             return None;
         }
         self.covered = core::mem::take(&mut self.applied);
-        let mut out = Vec::new();
-        let items = self.items.iter();
-        let items = items.map(|(key, item)| (key.clone(), item.clone()));
-        items.collect::<Vec<_>>().put(&mut out);
+        let mut out = Vec::with_capacity(size);
+        (self.items.len() as u64).put(&mut out);
+        for (key, item) in &self.items {
+            key.put(&mut out);
+            item.put(&mut out);
+        }
         let calls = self.recorded.values();
         let calls = calls.filter_map(|client| Some((*client, self.last_call(*client)?.clone())));
         calls.collect::<Vec<_>>().put(&mut out);
@@ -525,6 +567,8 @@ impl Resource for Store {
                 (Bytes::copy_from_slice(&key), item)
             });
             self.items = items.collect();
+            let sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
+            self.item_bytes = sizes.sum();
             (self.calls, self.recorded) = (BTreeMap::new(), BTreeMap::new());
             for (client, call) in calls {
                 self.record(client, call);

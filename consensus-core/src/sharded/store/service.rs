@@ -28,8 +28,8 @@ pub struct Limits {
     /// a younger transaction and is otherwise aborted and retried.
     pub policy: LockPolicy,
     /// Number of commits after which a shard writes a checkpoint of its whole state to its log. At
-    /// least 1. Default: 4,096. From a state of 1 MiB on, a checkpoint also waits until the commits
-    /// amount to 1.5 times the size of the last one.
+    /// least 1. Default: 4,096. From a state of 1 MiB on, a checkpoint also waits until it makes
+    /// 1.5 times its size of log obsolete.
     pub checkpoint_every: usize,
     /// How long a machine retries a client's call. Default: 10 s, enough for many elections. A
     /// [cut](super::Operation::Cut) holds a shard for at most half of this time.

@@ -24,17 +24,19 @@ impl<A: Algorithm> World<A> {
     /// If the protocol has evicted an entry that a crash could lose, or has released its record.
     pub(super) fn read_back(&mut self, place: usize) -> Result<bool, Violation> {
         let node = &self.env.nodes[place];
-        let process = self.processes[place].as_mut();
-        let Some(eviction) = process.and_then(|process| process.protocol.eviction()) else {
+        let Some(process) = &mut self.processes[place] else {
             return Ok(false);
         };
-        let Some(mut read) = eviction.wanted() else {
+        let mut evictions = process.protocol.evictions();
+        let wanted =
+            evictions.find_map(|(log, eviction)| Some((eviction.wanted()?, log, eviction)));
+        let Some((mut read, log, eviction)) = wanted else {
             return Ok(false);
         };
         let lsns = node.disk.readable(read.records());
         for run in lsns
             .map(|lsn| &self.records[place][lsn])
-            .filter_map(A::entries)
+            .filter_map(|record| A::entries_of(log, record))
         {
             read.add(run);
         }

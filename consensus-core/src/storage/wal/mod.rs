@@ -167,8 +167,9 @@ pub struct Options {
     /// A group that pins more segments than this is asked to reclaim. Default 4. A group whose live
     /// data needs that many is asked once its log is twice that size.
     pub reclaim_segments: usize,
-    /// Bytes of zeros written ahead of the log while write groups are small. Default 1 MiB; zero
-    /// disables it. Overwriting zeros saves the file system a metadata update at each sync.
+    /// Bytes of zeros written ahead of the log while write groups are below 1/128 of this size.
+    /// Default 1 MiB; zero disables it. Overwriting zeros saves the file system a metadata update at
+    /// each sync.
     pub zero_ahead: u64,
 }
 

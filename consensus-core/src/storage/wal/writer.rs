@@ -324,12 +324,12 @@ impl Writer {
         let length = group.length();
         let end = segment.end + length;
         // Overwriting zeros makes a sync cheaper than writing into preallocated space, whose extent
-        // must be marked as written. For write groups above some tens of KiB, writing everything
-        // twice costs more than it saves, and delays other users of the disk. The average keeps an
-        // occasional small write group from triggering it.
+        // must be marked as written. It also writes everything twice, which from 8 KiB per write
+        // group on saves less than a fifth of the sync's time, and from 32 KiB on nothing. The
+        // average keeps an occasional small write group from triggering it.
         let ahead = self.options.zero_ahead;
         self.state.usual = (7 * self.state.usual + length) / 8;
-        let pays = length.max(self.state.usual) < ahead / 32;
+        let pays = length.max(self.state.usual) < ahead / 128;
         let mut zeros_end = end;
         if end > segment.zeroed && end < segment.length && pays {
             zeros_end = (end + ahead).min(segment.length);

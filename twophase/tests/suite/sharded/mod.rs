@@ -4,6 +4,7 @@ mod alone;
 mod cluster;
 mod cuts;
 mod example;
+mod large_state;
 mod machine;
 mod meetings;
 mod operator;
@@ -73,6 +74,19 @@ fn every_seed_is_strictly_serializable() {
     for kind in expected.into_iter().filter(|_| seeds().count() >= 100) {
         assert!(sum.faults.contains_key(&kind), "{kind} never struck");
     }
+}
+
+/// In these seeds a log keeps only a few entries in memory.
+#[test]
+fn shards_read_evicted_entries_back_under_faults() {
+    let mut sum = sim::Outcome::default();
+    for seed in (10_000..10_040).filter(|seed| seed % 4 < 2) {
+        let outcome = play(seed, &|_| {});
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        sum.add(&outcome);
+    }
+    let reads = sum.checks.get("evicted entries are on disk");
+    assert!(reads > Some(&100), "{reads:?} reads");
 }
 
 /// One machine after another loses its disk, and comes back with an empty one.

@@ -162,7 +162,7 @@ fn a_shard_rejects_keys_of_other_shards() {
                 matches!(&requests[..], [Request::Answer { body, .. }] if *body == rejection);
             assert_eq!(is_rejected, is_foreign, "{ask:?}: {requests:?}");
         }
-        let work = encode(&Work {
+        let work = Work::encode(&Work {
             age: 0,
             call: None,
             steps,

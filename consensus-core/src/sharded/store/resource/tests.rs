@@ -25,7 +25,7 @@ fn vote(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Vote {
         refused: None,
     };
     let mut votes = Votes::new();
-    store.prepare(transaction(sequence), encode(&work), &mut votes);
+    store.prepare(transaction(sequence), work.encode(), &mut votes);
     votes.pop().expect("nothing is locked").1
 }
 
@@ -68,7 +68,7 @@ fn only_reads_are_remembered_and_not_for_ever() {
             refused: None,
         };
         let mut votes = Votes::new();
-        store.prepare(transaction(sequence), encode(&work), &mut votes);
+        store.prepare(transaction(sequence), work.encode(), &mut votes);
         store.abort(transaction(sequence), &mut votes);
         store.seen.iter().map(|seen| seen.by).collect::<Vec<_>>()
     };
@@ -145,7 +145,9 @@ fn appending_to_many_long_values_at_once_is_refused() {
     let keys: Vec<Bytes> = (0..100_u8).map(|key| alloc::vec![key].into()).collect();
     for key in &keys {
         let (version, value) = (None, Some(long.clone()));
-        store.items.insert(key.clone(), Item { version, value });
+        let item = Item { version, value };
+        store.item_bytes += stored_bytes(key, &item);
+        store.items.insert(key.clone(), item);
     }
     let append = |keys: &[Bytes]| {
         // Append to each key twice: only the final value counts.

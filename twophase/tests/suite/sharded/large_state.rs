@@ -1,0 +1,230 @@
+//! Shards of several MiB: the bytes that a machine writes and retains, and recovery from a log that
+//! was truncated at a checkpoint.
+
+use super::{ShardOptions, cluster::Cluster};
+use bytes::Bytes;
+use consensus_core::{
+    Algorithm as _, Input, Lsn, NodeId, Wire as _,
+    kv::encode,
+    sharded::store::{Operation, Outcome, Step, shard_of},
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+const VALUE_BYTES: usize = 32 << 10;
+const KEYS_PER_SHARD: usize = 64;
+const STATE_BYTES: usize = 3 * KEYS_PER_SHARD * VALUE_BYTES;
+/// A longer log asks its machine to reclaim, as a write-ahead log of four segments does. By then
+/// every shard exceeds 1 MiB, below which a snapshot counts as free.
+const LOG_BYTES: usize = 4 << 20;
+/// With this seed, the simulator limits the memory of each log to 3,000 bytes.
+const SMALL_MEMORY_SEED: u64 = 10_016;
+
+/// The accounting of one machine's disk.
+#[derive(Default)]
+struct Disk {
+    written: usize,
+    /// The size of each record that has not been deleted.
+    retained: VecDeque<(Lsn, usize)>,
+    /// The pending reclaim request.
+    reclaim: Option<Lsn>,
+}
+
+impl Disk {
+    fn length(&self) -> usize {
+        self.retained.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
+
+struct Load {
+    cluster: Cluster,
+    disks: [Disk; 3],
+    sequence: u64,
+    /// The bytes of all operations that the client has sent.
+    sent: usize,
+    values: BTreeMap<Bytes, Bytes>,
+}
+
+impl Load {
+    fn new(seed: u64) -> Self {
+        let mut options = ShardOptions::default();
+        // Only the size of the state spaces the checkpoints.
+        options.store.checkpoint_every = KEYS_PER_SHARD;
+        options.group.keep_bytes = 0;
+        Self {
+            cluster: Cluster::new(seed, options, Duration::from_secs(2)),
+            disks: Default::default(),
+            sequence: 0,
+            sent: 0,
+            values: BTreeMap::new(),
+        }
+    }
+
+    fn call(&mut self, operation: &Operation) -> Outcome {
+        let is_up = |place: &usize| self.cluster.world.is_running(NodeId(*place as u16 + 1));
+        let place = (0..3).find(is_up).expect("a machine is up");
+        self.sequence += 1;
+        self.sent += encode(operation).len();
+        let call = self.cluster.call(place, self.sequence, operation);
+        self.cluster.answer(call).1
+    }
+
+    /// Writes each key of these shards once. Calls `check` after each write.
+    fn round(&mut self, shards: &[u16], mut check: impl FnMut(&Self)) {
+        for number in 0..KEYS_PER_SHARD {
+            for shard in shards {
+                let keys = (0..).map(|salt| Bytes::from(format!("{number}/{salt}")));
+                let mut keys = keys.filter(|key| shard_of(key, 3) == NodeId(*shard));
+                let key = keys.next().expect("every shard has keys");
+                let value = Bytes::from(self.sequence.to_le_bytes().repeat(VALUE_BYTES / 8));
+                self.values.insert(key.clone(), value.clone());
+                let steps = vec![Step::Put { key, value }];
+                let outcome = self.call(&Operation::Transact { steps });
+                assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
+                (0..3).for_each(|place| self.account(place));
+                check(self);
+            }
+        }
+    }
+
+    /// Counts a machine's new records, and repeats a reclaim request until it is fulfilled.
+    fn account(&mut self, place: usize) {
+        let (world, disk) = (&mut self.cluster.world, &mut self.disks[place]);
+        let records = || world.records(NodeId(place as u16 + 1));
+        let counted = disk.retained.back().map(|(lsn, _)| *lsn);
+        for (lsn, record, _) in records().filter(|(lsn, ..)| Some(*lsn) > counted) {
+            let mut bytes = Vec::new();
+            record.encode(&mut bytes);
+            disk.written += bytes.len();
+            disk.retained.push_back((lsn, bytes.len()));
+        }
+        let first = records().next().map_or(Lsn::ZERO, |(lsn, ..)| lsn);
+        disk.retained.retain(|(lsn, _)| *lsn >= first);
+        disk.reclaim.take_if(|before| *before <= first);
+        if disk.reclaim.is_none() && disk.length() > LOG_BYTES {
+            disk.reclaim = counted;
+        }
+        if let Some(before) = disk.reclaim {
+            let input = Input::Reclaim(before);
+            world.input(place, input).expect("every property holds");
+        }
+    }
+
+    /// The worst machine's bytes written per byte of operations.
+    fn amplification(&self) -> f64 {
+        let written = self.disks.iter().map(|disk| disk.written).max();
+        written.unwrap_or(0) as f64 / self.sent as f64
+    }
+
+    /// The worst machine's log length, as a multiple of the state's size.
+    fn length(&self) -> f64 {
+        self.disks.iter().map(Disk::length).max().unwrap_or(0) as f64 / STATE_BYTES as f64
+    }
+
+    fn assert_values(&mut self) {
+        for (key, value) in self.values.clone() {
+            let keys = vec![key.clone()];
+            let Outcome::Values { items } = self.call(&Operation::Read { keys }) else {
+                panic!("{key:?} cannot be read");
+            };
+            assert!(items[0].value == Some(value), "{key:?} has another value");
+        }
+    }
+}
+
+/// The log takes one byte per byte, and checkpoints two thirds. A snapshot of each checkpoint would
+/// add another two thirds.
+#[test]
+fn the_state_is_written_once_per_checkpoint() {
+    let mut load = Load::new(1);
+    load.round(&[1, 2, 3], |_| {});
+    let loaded = load.amplification();
+    assert!(loaded < 1.1, "{loaded} while every write adds a key");
+    for _ in 0..7 {
+        load.round(&[1, 2, 3], |load| {
+            let (amplification, length) = (load.amplification(), load.length());
+            assert!(amplification < 1.8, "{amplification} bytes per byte");
+            // Two checkpoints and the commits between them take 3.5, and Raft releases records in
+            // steps of 64 entries.
+            assert!(length < 4.5, "the log is {length} times the state");
+        });
+    }
+}
+
+#[test]
+fn a_quiet_shard_is_rewritten_rarely_but_does_not_pin_the_log() {
+    let mut load = Load::new(1);
+    load.round(&[1, 2, 3], |_| {});
+    for _ in 0..20 {
+        load.round(&[1], |load| {
+            let (amplification, length) = (load.amplification(), load.length());
+            assert!(amplification < 2.2, "{amplification} bytes per byte");
+            assert!(length < 6.0, "the log is {length} times the state");
+        });
+    }
+    load.assert_values();
+}
+
+/// The snapshot that the machine receives has no records. They follow as entries, which the leaders
+/// read back from their disks.
+#[test]
+fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
+    let mut load = Load::new(SMALL_MEMORY_SEED);
+    load.round(&[1, 2, 3], |_| {});
+    load.cluster.world.crash(2, None);
+    (0..2).for_each(|_| load.round(&[1, 2, 3], |_| {}));
+
+    let machine = load.cluster.world.protocol(NodeId(1)).cloned();
+    let mut machine = machine.expect("it is up");
+    let evicted = machine.evictions().map(|(_, log)| log.evicted_bytes());
+    let evicted: Vec<_> = evicted.collect();
+    assert!(evicted.len() == 3 && evicted.iter().all(|bytes| *bytes > STATE_BYTES / 3));
+
+    load.cluster.world.start(2).expect("its disk is intact");
+    load.cluster.pass(Duration::from_secs(5));
+    assert!(load.cluster.world.sent_of("Snapshot") >= 3);
+    // Machine 2 misses the next writes, so only machine 3 can succeed machine 1.
+    load.cluster.world.crash(1, None);
+    let steps = super::cluster::keys()
+        .map(|key| Step::Delete { key })
+        .into();
+    load.call(&Operation::Transact { steps });
+    load.cluster.world.crash(0, None);
+    load.cluster.world.start(1).expect("its disk is intact");
+    load.assert_values();
+    assert!(load.cluster.hosts().values().all(|(place, _)| *place == 2));
+
+    // Every machine recovers from its own truncated log.
+    (1..3).for_each(|place| assert!(load.cluster.world.crash(place, None)));
+    for place in 0..3 {
+        load.cluster.world.start(place).expect("its disk is intact");
+    }
+    load.assert_values();
+}
+
+/// A machine is silent while it recovers a shard or encodes its checkpoint. If that caused an
+/// election, the next leader would be silent for just as long.
+#[test]
+fn the_leader_of_a_large_shard_may_pause_for_longer() {
+    let keeps_host = |mebibytes: u8| {
+        let mut load = Load::new(1);
+        let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
+        let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1));
+        for key in keys.take(mebibytes.into()) {
+            let value = vec![7; 1 << 20].into();
+            let steps = vec![Step::Put { key, value }];
+            load.call(&Operation::Transact { steps });
+        }
+        let cluster = &mut load.cluster;
+        cluster.pass(Duration::from_millis(100));
+        cluster.world.crash(cluster.hosts()[&NodeId(1)].0, None);
+        cluster.pass(Duration::from_millis(320));
+        let is_replaced = cluster.hosts().contains_key(&NodeId(1));
+        cluster.pass(Duration::from_secs(2));
+        assert_eq!(cluster.hosts().len(), 3, "a failed leader is replaced");
+        !is_replaced
+    };
+    assert!(!keeps_host(1) && keeps_host(96));
+}
