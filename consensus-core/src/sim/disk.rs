@@ -348,7 +348,7 @@ mod tests {
         assert_eq!(disk.first(), Lsn(8));
         assert_eq!(found(&disk, 10), [8, 9, 10]);
         disk.erase(false);
-        assert_eq!(found(&disk, 10), []);
+        assert!(found(&disk, 10).is_empty());
     }
 
     #[test]
