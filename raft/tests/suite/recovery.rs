@@ -64,7 +64,7 @@ fn no_entry_is_delivered_until_the_entry_that_it_replaces_is_gone_from_the_disk(
         ];
         let mut cluster = Cluster::default();
         let node = Node::recover(config(1, 3), (1..).map(Lsn).zip(disk));
-        cluster.start(1, node.unwrap());
+        cluster.start(1, node.expect("a legal disk"));
         cluster.syncs_immediately = false;
         let Record::Append { run } = append(index, 1, 2) else {
             unreachable!()
