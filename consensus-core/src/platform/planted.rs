@@ -44,6 +44,8 @@ bugs! {
     LateSequence => "late-sequence",
     /// A restarted node uses its configured session limit, not the group's (`a00b70cf`).
     ForgottenSessionLimit => "forgotten-session-limit",
+    /// A backup gives up when its source fails, although other nodes could serve it (`456f9abb`).
+    SingleBackupSource => "single-backup-source",
 }
 
 impl NodeBug {

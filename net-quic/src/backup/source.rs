@@ -7,7 +7,9 @@ use super::{
 use crate::transport::call::ClientRequest;
 use crate::{CallError, Client};
 use bytes::Bytes;
-use consensus_core::{Decoder, Field, Index, NodeId, contract::replicated_log::Manifest};
+use consensus_core::{
+    Decoder, Field, Index, NodeId, contract::replicated_log::Manifest, platform::NodeBug,
+};
 use std::{
     collections::BTreeSet,
     pin::{Pin, pin},
@@ -78,6 +80,9 @@ impl Download<'_> {
                 Err(error) if is_fault_of_source(&error) => error,
                 result => return result,
             };
+            if NodeBug::SingleBackupSource.is_planted() {
+                return Err(error);
+            }
             let Some(next) = self.replacement().await else {
                 return Err(error);
             };

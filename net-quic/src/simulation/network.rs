@@ -257,6 +257,6 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn may_fragment(&self) -> bool {
-        false
+        !self.context.state.discovers_mtu
     }
 }

@@ -3,8 +3,7 @@
 //! There is only one thread. The locks exist because sockets and files must be `Send` and `Sync`.
 
 use super::{network::Network, trace::Trace};
-use consensus_core::NodeId;
-use consensus_core::platform::NodeBug;
+use consensus_core::{NodeId, platform::NodeBug};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 use std::{
@@ -26,6 +25,9 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub(super) struct State {
     pub(super) planted_bug: Option<NodeBug>,
+    /// Whether QUIC may probe for a larger packet size. Most seeds keep the initial size, because
+    /// parsing the probes' padding takes a sixth of a run.
+    pub(super) discovers_mtu: bool,
     ticks: AtomicU64,
     /// An arbitrary instant that stands for the start of the run.
     origin: Instant,
@@ -36,11 +38,13 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(seed: u64, trace: Trace) -> Self {
+        let mut rng = Pcg64::seed_from_u64(seed);
         Self {
             planted_bug: None,
+            discovers_mtu: rng.random_ratio(1, 8),
             ticks: AtomicU64::new(0),
             origin: Instant::now(),
-            rng: Mutex::new(Pcg64::seed_from_u64(seed)),
+            rng: Mutex::new(rng),
             network: Mutex::default(),
             trace: Mutex::new(trace),
         }

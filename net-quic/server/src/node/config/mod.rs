@@ -37,7 +37,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 /// snapshot_bytes = "64MiB"            # raft, multipaxos: commands between snapshots
 /// election_timeout = "2s"             # raft, multipaxos; default: adapts to the round trip
 /// clients = 4096                      # connection limit; default 1024, 512 per certificate
-/// log_memory = "32MiB"                # of raft and multipaxos: entries of each log that stay in memory
+/// log_memory = "32MiB"                # entries of each replicated log that stay in memory
 /// calls_open = 65536                  # calls in flight per group; more are rejected as busy
 /// preferred_leaders = [2, 1]          # raft, multipaxos: most preferred first
 /// monitor = "127.0.0.1:9464"          # metrics and probes over HTTP; off by default
