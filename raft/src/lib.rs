@@ -33,7 +33,7 @@
 //! | record | must be durable before |
 //! |---|---|
 //! | `HardState`: term and vote, as one record | a vote is sent; a candidate becomes leader |
-//! | `Append` | a follower sends `Appended`; the leader counts itself towards the quorum |
+//! | `Append` | a follower sends `Appended`; the leader counts itself towards the quorum; if it replaces conflicting entries, further entries are applied |
 //! | `Snapshot` | the log entries that it covers are deleted; the application restores it |
 //! | `Commit` | nothing: it is lazy, and only speeds up a restart |
 //!
