@@ -17,7 +17,7 @@
 //! *pre-committed*, which tells each that all have voted yes. It decides to commit only once the
 //! pre-commit is acknowledged: in classic mode by all responsive sites, in quorum mode by a
 //! majority. If the coordinator fails, the surviving sites can therefore elect a new one, compare
-//! their states, and finish the transaction \[Skeen81\].
+//! their states, and finish the transaction \[Skeen81\]. As in that paper, a *site* is a node.
 //!
 //! - **Classic** mode treats an unresponsive site as failed. It never blocks while a site that has
 //!   not failed remains, but it can violate atomicity under a partition.
