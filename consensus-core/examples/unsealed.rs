@@ -4,10 +4,11 @@
 //! cargo run --release -p consensus-core --features wal --example unsealed -- 100
 //! ```
 //!
-//! A second process appends batches, two under way at a time, and prints what is acknowledged; it is killed,
-//! a hundred times under load and ten times a second after its last write. Each time a byte of the newest
-//! acknowledged record is flipped. A record that a later group on disk seals must be missed: the program
-//! fails when it is not. The records that are not sealed are the window that it measures.
+//! A child process appends batches, with two in flight, and prints each acknowledgement. It is
+//! killed 100 times under load, and 10 times one second after its last write. After each kill, a
+//! byte of the newest acknowledged record is flipped. If a later group on disk seals that record,
+//! the log must detect the corruption, or this program fails. The unsealed records are the window
+//! that it measures.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use consensus_core::{
@@ -59,7 +60,7 @@ impl Completion for Told {
     }
 }
 
-/// The second process: writes so many batches, then nothing, until it is killed.
+/// The child process: writes the given number of batches, then idles until it is killed.
 fn write(directory: &Path, batches: u64) {
     let (sender, told) = channel();
     let mut log = Wal::open(directory, WHO, Options::default(), Told(sender)).unwrap();
@@ -87,17 +88,18 @@ fn write(directory: &Path, batches: u64) {
     }
 }
 
-/// What one kill left.
+/// The state of the log after one kill.
 struct Left {
     /// Acknowledged records that are not sealed.
     unsealed: u64,
-    /// How long ago the newest had been acknowledged.
+    /// Time since the newest record was acknowledged.
     age: Duration,
-    /// Whether the log refuses to open once a byte of it is flipped.
+    /// Whether opening the log fails after a byte of the newest record is flipped.
     noticed: bool,
 }
 
-/// Beside this program, because the system's folder for temporary files may be in memory, where a sync takes no time.
+/// Next to this executable, because the system's temporary directory may be in memory, where a sync
+/// takes no time.
 fn directory() -> PathBuf {
     let program = std::env::current_exe().unwrap();
     program.with_file_name(format!("unsealed-log-{}", std::process::id()))
@@ -204,7 +206,7 @@ fn judge(directory: &Path, acknowledged: u64, age: Duration) -> Left {
     }
 }
 
-/// Whether the log refuses to open with a flipped byte in this record.
+/// Whether opening the log fails when a byte of this record is flipped.
 fn flipped(directory: &Path, place: &RecordPlace) -> bool {
     let file: &PathBuf = &place.file;
     let good = fs::read(file).unwrap();

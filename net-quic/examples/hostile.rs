@@ -6,15 +6,15 @@
 //! cargo run --release -p net-quic --example hostile -- idle    # one of them
 //! ```
 //!
-//! | attack | what comes |
+//! | attack | traffic |
 //! |---|---|
-//! | `full` | 10,000 connections of one client that say nothing, at a node as it is |
-//! | `idle` | the same at a node that takes them all |
-//! | `slow` | 1,000 connections that say a byte of a frame every half second |
-//! | `garbage` | 1 GiB of packets of noise, a third of which look like QUIC |
-//! | `noise` | a good hello, then noise for frames, again and again for ten seconds |
-//! | `oversize` | a good hello, then a frame that claims 4 GiB, again and again for ten seconds |
-//! | `flood` | handshakes from one address for ten seconds: without a certificate to show, and silent |
+//! | `full` | 10,000 silent connections from one client, against the default limits |
+//! | `idle` | the same, against a node that accepts them all |
+//! | `slow` | 1,000 connections that send one byte of a frame every half second |
+//! | `garbage` | 1 GiB of random packets, a third of which look like QUIC |
+//! | `noise` | a valid hello, then random bytes as frames, repeated for ten seconds |
+//! | `oversize` | a valid hello, then a frame that claims 4 GiB, repeated for ten seconds |
+//! | `flood` | ten seconds of handshakes from one address: without a certificate, or stalled |
 //!
 //! The attack runs in a second process, from 127.0.0.2, so that the measured memory is only the
 //! node's. Meanwhile one client sends requests continuously, and another connects. If any request
@@ -166,14 +166,14 @@ async fn node(attack: &str) -> usize {
         most >> 20,
     );
     let stats = endpoint.stats();
-    let refused: Vec<String> = Counter::ALL
+    let counted: Vec<String> = Counter::ALL
         .iter()
         .skip_while(|counter| **counter != Counter::StaleBoot)
         .chain([&Counter::ClientsConnected])
         .filter(|counter| stats.count(**counter) > 0)
         .map(|counter| format!("{} {}", counter.name(), stats.count(*counter)))
         .collect();
-    println!("{attack}: counted  {}", refused.join(", "));
+    println!("{attack}: counted  {}", counted.join(", "));
     drop(attacker);
     // Dead connections are released after the idle timeout.
     sleep(Duration::from_secs(8)).await;
@@ -280,7 +280,7 @@ impl Stranger {
                 };
                 let settled = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
                 drop(turn);
-                let Ok((mut stream, _answers)) = settled else {
+                let Ok((mut stream, _responses)) = settled else {
                     return;
                 };
                 if let Some(byte) = says {
@@ -335,7 +335,7 @@ impl Stranger {
                     continue;
                 };
                 let settled = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
-                let Ok((mut stream, _answers)) = settled else {
+                let Ok((mut stream, _responses)) = settled else {
                     continue;
                 };
                 let _ = stream.write_all(&what(turn)).await;

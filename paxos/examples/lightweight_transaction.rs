@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_three_who_insert_one_is_granted_and_everybody_sees_it() -> Fallible<()> {
+    fn exactly_one_of_three_concurrent_inserts_succeeds_and_all_see_it() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
         let names = [
             (NodeId(1), "Ada"),

@@ -1,5 +1,5 @@
-//! Measures how a group serves while an empty node catches up on a large state: latency of the other
-//! nodes' clients before, during and after, and every process's memory.
+//! Measures how a group performs while an empty node catches up on a large state: client latency
+//! before, during and after the catch-up, and the memory of every process.
 //!
 //! ```text
 //! cargo run --release --example catch_up -- 1024       # MiB of state
@@ -24,15 +24,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bytes of a value that fills the state.
+/// Size in bytes of each value that fills the state.
 const VALUE: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A node that lacks fewer entries than this has caught up: the log goes on.
+/// A node counts as caught up when it lags by fewer entries than this, because the log keeps
+/// growing.
 const NEAR: u64 = 500;
-/// Clients whose latency is taken, one call of 256 bytes at a time each.
+/// Number of clients whose latency is measured. Each has one 256-byte call in flight.
 const CLIENTS: u32 = 4;
 
-/// Values by number. Freezing it shares them.
+/// Values by number. A snapshot shares them instead of copying.
 #[derive(Default)]
 struct Values(BTreeMap<u32, Bytes>);
 
@@ -93,7 +94,7 @@ fn site(dir: &Path, addresses: &[SocketAddr]) -> Result<ClusterDir, Box<dyn Erro
     Ok(ClusterDir::open_or_create(dir, addresses)?)
 }
 
-/// The nodes' processes and their folder, gone when it is dropped.
+/// The node processes and their directory, which are removed on drop.
 struct Nodes {
     dir: PathBuf,
     addresses: String,
@@ -118,7 +119,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Memory that each node has had at most.
+    /// The peak memory of each node.
     fn memory(&self) -> String {
         let peak = |child: &Child| {
             let status = fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
@@ -151,7 +152,7 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     println!("filled with {mebibytes} MiB in {:.1?}", begun.elapsed());
 
     let load = Load::start(&client).await?;
-    // Nodes 1 and 2 may still be storing what has just been filled in.
+    // Nodes 1 and 2 may still be storing the initial state.
     tokio::time::sleep(Duration::from_secs(10)).await;
     load.take();
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -196,7 +197,7 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What a node's status says under this name.
+/// Returns the named field of a node's status.
 fn number(status: &str, name: &str) -> Option<u64> {
     let (_, after) = status.split_once(&format!("\"{name}\":"))?;
     let digits = after.split(|c: char| !c.is_ascii_digit()).next()?;
@@ -225,7 +226,7 @@ async fn fill(client: &Client, count: usize) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Clients that write all the time, and how long their calls took.
+/// Clients that write continuously, and the latencies of their calls.
 struct Load {
     waited: Arc<Mutex<Vec<Duration>>>,
     stopping: Arc<AtomicBool>,
@@ -255,7 +256,7 @@ impl Load {
         Ok(load)
     }
 
-    /// The latency of the calls that have ended since this was last asked.
+    /// Returns the latency of the calls that completed since the previous call of this method.
     fn take(&self) -> String {
         let mut waited = std::mem::take(&mut *self.waited.lock().expect("no panic"));
         waited.sort_unstable();
@@ -279,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_standstill_has_no_latency() {
+    fn interval_without_completed_calls_has_no_latency() {
         let load = Load {
             waited: Arc::default(),
             stopping: Arc::default(),

@@ -1,4 +1,4 @@
-//! A counter that survives `kill -9`: three processes, any of which may die.
+//! A counter that survives `kill -9`. It runs as three processes, any one of which may fail.
 //!
 //! ```text
 //! A=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003            # in every terminal
@@ -21,7 +21,7 @@ fn number(text: &[u8]) -> Option<u64> {
 
 impl StateMachine for Counter {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
-        // A refusal is an answer like any other: the same at every replica.
+        // A rejection is an ordinary response, and must be the same on every replica.
         let Some(sum) = number(command).and_then(|more| self.0.checked_add(more)) else {
             return format!("refused: the counter stays at {}", self.0).into();
         };
@@ -64,7 +64,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
-        // What the node has to say, such as who leads. It goes on when its terminal is closed.
+        // Log the node's events, such as leader changes. The node keeps running if its terminal is
+        // closed.
         let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
         log.with_ansi(false).log_internal_errors(false).init();
         let (node, state) = (NodeId(number.parse()?), Counter::default());

@@ -1,4 +1,5 @@
-//! A job queue: the leader runs the jobs, which are shell commands, and the next leader goes on when it dies.
+//! A job queue. The leader runs the jobs, which are shell commands. If it fails, the next leader
+//! continues.
 //!
 //! ```text
 //! A=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003           # in every terminal
@@ -7,21 +8,26 @@
 //! cargo run --example job_queue -- /tmp/jobs $A list 10    # the next ten
 //! ```
 //!
-//! `apply` runs no job: every node calls it, and calls it again after a restart. The leader runs them beside it, and reports
-//! each by a command. **A job may run twice, also at the same time:** when leadership moves, the former leader may still be at
-//! a job that the next one begins, under the same number. Whatever must not happen twice, such as a payment, is sent with that
-//! number, `JOB`, by which its receiver knows it. `EPOCH` grows with each leader: a receiver that remembers the highest one can
-//! refuse a former leader. An `add` that fails may have added the job all the same, and a repetition has another number: a payment
-//! needs one that its client has chosen, in the command.
+//! `apply` must not run jobs, because every node calls it, and calls it again after a restart. The
+//! leader runs them in a separate task, and records each completion with a command.
+//!
+//! **A job may run twice, even concurrently.** After a leader change, the former leader may still
+//! be running a job that the new leader starts under the same number. Send that number, `JOB`, with
+//! any action that must not happen twice, such as a payment, so that the receiver can deduplicate
+//! it. `EPOCH` increases with each leader, so a receiver that remembers the highest epoch can
+//! reject a former leader. A failed `add` may still have added the job, and a retry gets a
+//! different number. A payment therefore needs a client-chosen ID in its command.
 //!
 //! A leader that cannot record a job's success, as on a full disk, retries the record, not the job.
 //!
-//! Jobs run one after another, each until it succeeds: let one that may fail end with `|| true`. `drop` removes a job that holds
-//! up the others; if it is running, kill its shell afterwards. Jobs print where their node does, and fail when that terminal is
-//! closed: let the nodes write to a file.
+//! Jobs run sequentially, and each is retried until it succeeds: append `|| true` to a job that may
+//! fail. `drop` removes a job that blocks the others; if it is running, kill its shell afterwards.
+//! Jobs inherit their node's output and fail if that terminal is closed, so redirect the nodes'
+//! output to a file.
 //!
-//! After a restore from a backup call `raise` before the first `add`: receivers may know the next numbers from jobs that were
-//! added after the backup. Epochs come again too: have receivers forget the highest one before the new nodes start.
+//! After a restore from a backup, call `raise` before the first `add`: receivers may have seen the
+//! next numbers from jobs that were added after the backup. Epochs are reused too, so reset the
+//! receivers' highest epoch before the new nodes start.
 
 use consensus_core::{
     Epoch, NodeId,
@@ -60,13 +66,13 @@ struct Queue {
 enum Command {
     Add(String),
     Finish(u64),
-    /// Later numbers are higher by this.
+    /// Increases all later job numbers by this offset.
     Raise(u64),
 }
 
 impl Application for Queue {
     type Command = Command;
-    /// How many jobs to show at most.
+    /// The maximum number of jobs to list.
     type Query = usize;
     type Reply = Jobs;
 
@@ -117,7 +123,7 @@ where
         );
         sleep(RETRY).await;
     }
-    // `println!` would panic when the terminal is closed, and end the node.
+    // `println!` would panic if the terminal is closed, and crash the node.
     let _ = writeln!(io::stdout(), "job {number} is done");
     Ok(())
 }
@@ -195,7 +201,8 @@ async fn run() -> Result<(), Failure> {
         ["drop", number] => queue.call(&Command::Finish(number.parse()?)).await?,
         ["list", count] => queue.read(&count.parse()?).await?,
         _ => {
-            // Higher at each restore, and by more than the jobs added since: that is less than one each millisecond.
+            // The offset grows at each restore by more than the number of jobs added in between,
+            // provided that less than one job is added per millisecond.
             let by = UNIX_EPOCH.elapsed()?.as_millis() as u64;
             queue.call(&Command::Raise(by)).await?
         }

@@ -112,8 +112,8 @@ impl Store {
     }
 
     async fn call(&mut self, operation: Operation) -> Result<Outcome, Box<dyn Error>> {
-        let answer = self.session.call(kv::encode(&operation)).await?;
-        Ok(Outcome::decode(answer)?)
+        let response = self.session.call(kv::encode(&operation)).await?;
+        Ok(Outcome::decode(response)?)
     }
 
     async fn read(&mut self, keys: &[Bytes]) -> Result<Vec<Item>, Box<dyn Error>> {

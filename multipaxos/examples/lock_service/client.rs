@@ -1,4 +1,4 @@
-//! A client's session, which measures by its own clock how long it can be sure of its locks.
+//! The client side of a session. It uses its own clock to bound how long its locks are valid.
 
 use super::commands::{Operation, Outcome, SessionId, Token, encode};
 use bytes::Bytes;
@@ -7,14 +7,14 @@ use net_quic::{Client, Session};
 use std::{error::Error, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// How long a call is repeated before it is given up.
+/// How long a call is retried before it fails.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// How often a client that waits for a lock asks again.
+/// Polling interval of a client that waits for a lock.
 pub(crate) const LOOK: Duration = Duration::from_millis(50);
 
 pub(crate) type Anything<T> = Result<T, Box<dyn Error>>;
 
-/// The length of a lease, as a user types it: whole seconds.
+/// Parses a lease duration, given in whole seconds.
 pub(crate) fn lease(seconds: &str) -> Anything<Duration> {
     let longest = u64::MAX / 1000;
     match seconds.parse() {
@@ -26,20 +26,21 @@ pub(crate) fn lease(seconds: &str) -> Anything<Duration> {
     }
 }
 
-/// Sends a query. It opens no session, because nodes remember only so many: see [`Holder`].
+/// Sends a query without opening a client session, because nodes retain a limited number of
+/// sessions: see [`Holder`].
 pub(crate) async fn query(client: &Client, operation: &Operation) -> Anything<Outcome> {
-    understand(client.read(encode(operation), TIMEOUT).await?)
+    decode_outcome(client.read(encode(operation), TIMEOUT).await?)
 }
 
-fn understand(answer: Bytes) -> Anything<Outcome> {
-    match Outcome::decode(answer)? {
+fn decode_outcome(response: Bytes) -> Anything<Outcome> {
+    match Outcome::decode(response)? {
         Outcome::NoSession {} => Err("no such session: it is over".into()),
         Outcome::Malformed {} => Err("the service does not understand".into()),
         outcome => Ok(outcome),
     }
 }
 
-/// Calls, each of which is carried out once.
+/// A client session, in which each call is executed exactly once.
 pub(crate) struct Caller(Session);
 
 impl Caller {
@@ -48,27 +49,28 @@ impl Caller {
     }
 
     pub(crate) async fn ask(&mut self, operation: &Operation) -> Anything<Outcome> {
-        understand(self.0.call(encode(operation)).await?)
+        decode_outcome(self.0.call(encode(operation)).await?)
     }
 }
 
 /// A session that is kept alive.
 ///
-/// The service's clock starts the lease at its first tick after the command, and never runs ahead of time; this one
-/// starts it before it asks. So the client gives up before the service grants a lock to another
-/// session, as far as the two machines' clocks go at the same rate.
+/// The service starts the lease at its first tick after the command, and its clock never runs ahead
+/// of real time. The client starts the lease before it sends the command. The client therefore
+/// gives up a lock before the service grants it to another session, provided that the two machines'
+/// clocks run at the same rate.
 ///
-/// It calls once in a third of its lease. Nodes remember the 100,000 clients that called last: where more may come in that
-/// time, take a shorter lease.
+/// The client renews the lease three times per lease period. Nodes retain the 100,000 most recently
+/// active clients: if more may call between two renewals, use a shorter lease.
 pub(crate) struct Holder {
     caller: Caller,
     pub(crate) session: SessionId,
     lease: Duration,
-    /// Until then no other session has the locks that it holds.
+    /// Until this instant, no other session can hold this session's locks.
     sure: Instant,
 }
 
-/// The lease has run out, or may have.
+/// The error for a lease that has expired, or may have.
 const LOST: &str = "lost: the lease has run out";
 
 impl Holder {
@@ -80,7 +82,7 @@ impl Holder {
         let Outcome::Session { session } = caller.ask(&open).await? else {
             return Err("the service does not open sessions".into());
         };
-        // However long the service is away: `ask` ends with the lease.
+        // Retry for as long as the service is unavailable: the lease bounds `ask`.
         caller.0.patience = Duration::MAX;
         Ok(Self {
             caller,
@@ -90,7 +92,7 @@ impl Holder {
         })
     }
 
-    /// The service's answer, if it comes while the lease is sure.
+    /// Returns the service's response, if it arrives while the lease is known to be valid.
     async fn ask(&mut self, operation: &Operation) -> Anything<Outcome> {
         let asked = timeout_at(self.sure, self.caller.ask(operation));
         asked.await.map_err(|_| LOST)?
@@ -109,12 +111,12 @@ impl Holder {
         self.keep().await
     }
 
-    /// When it is time to renew the lease.
+    /// Returns when the lease is due for renewal.
     fn due(&self) -> Instant {
         self.sure - self.lease * 2 / 3
     }
 
-    /// Waits for its turn.
+    /// Waits until the lock is granted.
     pub(crate) async fn lock(&mut self, name: &Bytes) -> Anything<Token> {
         let (session, name) = (self.session, name.clone());
         let mut ask = Operation::Acquire {
@@ -135,8 +137,8 @@ impl Holder {
         }
     }
 
-    /// Keeps the lease until `done`, and ends the session; fails at the moment from which another
-    /// session may have its locks.
+    /// Renews the lease until `done` completes, then closes the session. Fails as soon as another
+    /// session may hold this session's locks.
     pub(crate) async fn keep_until(mut self, done: impl Future<Output = ()>) -> Anything<()> {
         let mut done = std::pin::pin!(done);
         loop {
@@ -145,7 +147,7 @@ impl Holder {
                 () = &mut done => break,
             }
         }
-        // A lock that is not needed any more is not worth a long wait.
+        // The locks are no longer needed, so do not wait long for the response.
         self.caller.0.patience = TIMEOUT;
         let session = self.session;
         self.ask(&Operation::Close { session }).await?;

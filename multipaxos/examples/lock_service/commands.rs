@@ -1,49 +1,50 @@
-//! The commands of the lock service, and its answers.
+//! The commands of the lock service, and its responses.
 
 use bytes::Bytes;
 use consensus_core::{DecodeError, Decoder, Field, Tick, Wire, codec};
 
-/// A session: the place in the log that opened it. It lives for as long as its lease does.
+/// A session ID: the log index of the command that opened the session. A session lasts until its
+/// lease expires.
 pub(crate) type SessionId = u64;
-/// A fencing token: the place in the log that granted the lock, plus what [`Operation::Raise`] says. The next holder has a
-/// higher one.
+/// A fencing token: the log index of the command that granted the lock, plus the offset set by
+/// [`Operation::Raise`]. Each later holder gets a higher token.
 pub(crate) type Token = u64;
 
-/// The commands of clients, and (`Tick`) of the leading node.
+/// A command. The leader proposes `Tick`; clients send the others.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
-    /// Opens a session with a lease of so many milliseconds. It counts from the next tick, because the clock is behind
-    /// until then.
+    /// Opens a session with a lease of the given number of milliseconds. The lease starts at the
+    /// next tick, because the service's clock lags until then.
     Open { lease: u64 },
-    /// The lease begins anew, as after `Open`.
+    /// Renews the lease. It restarts at the next tick, as after `Open`.
     Keep { session: SessionId },
-    /// `Open` as earlier versions have logged it: counted from the last tick, so that it could end too early. What is in
-    /// a log keeps its meaning, or replicas would differ.
+    /// `Open` as logged by earlier versions: the lease starts at the previous tick, so it can
+    /// expire too early. A logged command must keep its meaning, or replicas would diverge.
     EarlierOpen { lease: u64 },
-    /// The same for `Keep`.
+    /// `Keep` as logged by earlier versions.
     EarlierKeep { session: SessionId },
-    /// Ends the session; its locks go to the sessions that wait for them.
+    /// Closes the session and passes its locks to the waiting sessions.
     Close { session: SessionId },
-    /// Takes the lock, or waits in line for it, or does not.
+    /// Acquires the lock. If the lock is held, the session optionally joins its queue.
     Acquire {
         session: SessionId,
         name: Bytes,
         waits: bool,
     },
-    /// Lets the lock go, or waits for it no longer.
+    /// Releases the lock, or leaves its queue.
     Release { session: SessionId, name: Bytes },
-    /// Whether the session has this lock, or how many come before it.
+    /// Queries whether the session holds the lock, or its position in the queue.
     Stands { session: SessionId, name: Bytes },
-    /// Whether this token is that of the lock's holder.
+    /// Queries whether the token belongs to the lock's current holder.
     Check { name: Bytes, token: Token },
-    /// The session that has the lock.
+    /// Queries the lock's holder.
     Holder { name: Bytes },
-    /// What happened to locks with this prefix after that place in the log.
+    /// Queries the events after a log index, for locks whose names have the prefix.
     Events { prefix: Bytes, after: u64 },
-    /// Adds this number to every place in the log from now on. A service that was restored from a backup would give some
-    /// tokens again otherwise.
+    /// Adds this offset to every log index from now on. Without it, a service that was restored
+    /// from a backup would issue some tokens twice.
     Raise { by: u64 },
-    /// Time has passed. The only clock of the service.
+    /// Advances the service's clock, which has no other source of time.
     Tick { tick: Tick },
 }
 
@@ -72,39 +73,39 @@ pub(crate) enum Outcome {
     Session {
         session: SessionId,
     },
-    /// No such session: its lease is over, or it was closed.
+    /// The session does not exist: its lease expired, or it was closed.
     NoSession {},
-    /// The lock is the session's, under this token.
+    /// The session holds the lock, with this token.
     Held {
         token: Token,
     },
-    /// So many sessions come before it.
+    /// The session is queued behind this many sessions.
     Waiting {
         before: u64,
     },
-    /// Another session has the lock, under this token.
+    /// Another session holds the lock, with this token.
     Busy {
         token: Token,
     },
-    /// The session neither has the lock nor waits for it.
+    /// The session neither holds the lock nor waits for it.
     NotHeld {},
-    /// No session has the lock.
+    /// No session holds the lock.
     Free {},
-    /// Whether the token is the holder's.
+    /// Whether the token belongs to the current holder.
     Sequencer {
         is_valid: bool,
     },
-    /// What happened up to this place in the log.
+    /// The events up to this log index.
     Events {
         until: u64,
         events: Vec<Event>,
     },
-    /// What happened so long ago is forgotten: ask again from here.
+    /// The requested events were discarded. Resume from this log index.
     Forgotten {
         until: u64,
     },
     Malformed {},
-    /// Tokens are so much above the log already: nothing has changed.
+    /// The token offset is already this high, and was not changed.
     NotRaised {
         above: u64,
     },
@@ -128,22 +129,22 @@ codec! {
     }
 }
 
-/// What happened to a lock.
+/// The kind of a lock event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
     Granted,
     Released,
-    /// The holder's session is over: its lease has ended, or it was closed.
+    /// The holder's session ended: its lease expired, or it was closed.
     Lost,
 }
 
-/// One change of a lock.
+/// A lock event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Event {
-    /// The place in the log.
+    /// The log index of the event.
     pub(crate) at: u64,
     pub(crate) name: Bytes,
-    /// Of its holder, then or until then.
+    /// The token of the holder that acquired or gave up the lock.
     pub(crate) token: Token,
     pub(crate) change: Change,
 }

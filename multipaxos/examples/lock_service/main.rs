@@ -1,5 +1,5 @@
-//! A lock service in the manner of Chubby \[Burrows06\]: sessions with leases, locks that are taken or
-//! waited for, sequencers, events. Three processes, any of which may die.
+//! A lock service modelled on Chubby \[Burrows06\]: sessions with leases, blocking and non-blocking
+//! locks, sequencers and events. It runs as three processes and tolerates the failure of any one.
 //!
 //! ```text
 //! A=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003                          # in every terminal
@@ -8,11 +8,11 @@
 //! cargo run -p multipaxos --example lock_service -- /tmp/locks $A watch backup
 //! ```
 //!
-//! Whether a lease is over is decided by the log, by a clock that the leading node moves with commands
-//! like any other ([`LogClock`](consensus_core::LogClock)). A client that was stopped for longer than its
-//! lease still believes that it holds the lock when it goes on; so a lock comes with a *token* that is
-//! higher each time, and whatever the lock protects refuses tokens lower than one it has seen, or asks
-//! the service (`check`).
+//! The log decides when a lease expires: the leader advances a replicated clock with ordinary
+//! commands ([`LogClock`](consensus_core::LogClock)). A client that was paused for longer than its
+//! lease still believes that it holds the lock when it resumes. Each grant therefore carries an
+//! increasing *fencing token*. The protected resource must reject a token that is lower than one it
+//! has seen, or validate the token with the service (`check`).
 //!
 //! Reading order: `commands`, `service`, `client`; `snapshot`.
 
@@ -51,8 +51,8 @@ const USAGE: &str = "usage: lock_service DIR ADDRESS,… COMMAND
   raise                   after a restore from a backup, before any client uses the service: new tokens
                           are higher than those that the old cluster gave after the backup";
 
-/// How often the leading node logs how much time has passed: a lease lasts longer by two ticks at most, while a node
-/// leads.
+/// How often the leader logs the elapsed time. While there is a leader, a lease expires at most two
+/// ticks late.
 const TICK: Duration = Duration::from_millis(100);
 
 #[tokio::main]
@@ -97,8 +97,8 @@ async fn command() -> Anything<()> {
             session: session.parse()?,
             name: name.to_owned().into(),
         },
-        // Higher at each restore, and by more than a cluster has logged meanwhile: that is less than a command each
-        // microsecond.
+        // The offset grows at each restore by more than the number of commands logged in between,
+        // because a cluster logs less than one command per microsecond.
         ["raise"] => Operation::Raise {
             by: UNIX_EPOCH.elapsed()?.as_micros() as u64,
         },
@@ -116,7 +116,7 @@ async fn command() -> Anything<()> {
         return print(query(&client, &operation).await?);
     }
     match Caller::connect(&client).await?.ask(&operation).await? {
-        // The session stands in line since an earlier `lock`.
+        // The session is still queued from an earlier `lock`.
         Outcome::Waiting { .. } if command[0] == "try-lock" => {
             Err("another session has the lock, and this one waits for it".into())
         }
@@ -125,7 +125,8 @@ async fn command() -> Anything<()> {
 }
 
 async fn run(site: &ClusterDir, node: NodeId) -> Anything<()> {
-    // What the node has to say, such as who leads. It goes on when its terminal is closed.
+    // Log the node's events, such as leader changes. The node keeps running if its terminal is
+    // closed.
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     log.with_ansi(false).log_internal_errors(false).init();
     let mut node = site
@@ -154,9 +155,10 @@ fn print(outcome: Outcome) -> Anything<()> {
     Ok(())
 }
 
-/// Holds a lock until the program's input ends.
+/// Holds a lock until standard input is closed.
 async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> Anything<()> {
-    // Begun before anything is held: the process that starts this one may end its input at once.
+    // Start reading before acquiring the lock: the parent process may close standard input
+    // immediately.
     let (end, ended) = oneshot::channel();
     std::thread::spawn(move || {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
@@ -172,9 +174,9 @@ async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> Anything<()> {
     holder.keep_until(done).await
 }
 
-/// Prints changes of locks, whichever nodes answer.
+/// Prints lock events, and keeps going when nodes fail.
 async fn watch(client: &Client, prefix: &str) -> Anything<()> {
-    // Later than any event: the answer is the current place.
+    // Query past the last event, so that the response carries the current log index.
     let mut after = u64::MAX;
     loop {
         let prefix = prefix.to_owned().into();

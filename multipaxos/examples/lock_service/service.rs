@@ -1,5 +1,5 @@
-//! The service as a state machine. Everything that happens to it, the passing of time included, comes
-//! from the log, so that every replica agrees on which session holds which lock.
+//! The service as a state machine. All input, including the passage of time, comes from the log, so
+//! every replica agrees on which session holds which lock.
 
 use super::commands::{Change, Event, Operation, Outcome, SessionId, Token, encode};
 use bytes::Bytes;
@@ -9,18 +9,19 @@ use std::{
     time::Duration,
 };
 
-/// As far as milliseconds are counted: the end of a lease beyond that, and of one that has not begun.
+/// The largest time that fits a millisecond count. It is the expiry of a lease that would overflow,
+/// and of one that has not started.
 const NEVER: Duration = Duration::from_millis(u64::MAX);
-/// Events that a client may still ask for.
+/// Maximum number of events retained for watchers.
 const EVENTS: usize = 10_000;
-/// Bytes of their names: long names are forgotten sooner. One answer has room for all.
+/// Maximum total size of the lock names in retained events, so that all events fit one response.
 const EVENT_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
     pub(crate) lease: Duration,
-    /// When it ends, by the service's clock. Set by the first tick after it was opened or kept: until then the
-    /// clock is behind, and the lease would end before the client expects it.
+    /// Expiry time on the service's clock. The first tick after opening or renewal sets it: until
+    /// then the clock lags, and the lease would expire earlier than the client expects.
     pub(crate) ends: Duration,
 }
 
@@ -29,17 +30,19 @@ impl Session {
         Self { lease, ends: NEVER }
     }
 
-    /// One whose lease begins now. Snapshots count milliseconds, and so does the state: a lease that ends
-    /// beyond what they count never ends, at a replica that was restored as at the others.
+    /// Creates a session whose lease starts now. The state has the millisecond range of a snapshot,
+    /// so a lease beyond that range never expires, whether or not the replica was restored from a
+    /// snapshot.
     fn begins(now: Duration, lease: Duration) -> Self {
         let ends = now.saturating_add(lease).min(NEVER);
         Self { lease, ends }
     }
 
-    /// Whether the lease is over after a tick. `is_new`: the tick has changed the clock.
+    /// Handles a tick and returns whether the lease has expired. `is_new` is true if the tick
+    /// advanced the clock.
     fn ticks(&mut self, now: Duration, is_new: bool) -> bool {
         if self.ends == NEVER && is_new {
-            // One more, because the clock leaves out parts of milliseconds.
+            // Add one millisecond, because the clock rounds down.
             let begins = now.saturating_add(Duration::from_millis(1));
             *self = Self::begins(begins, self.lease);
         }
@@ -47,30 +50,30 @@ impl Session {
     }
 }
 
-/// A lock that a session holds.
+/// A lock that is held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Lock {
     pub(crate) holder: SessionId,
     pub(crate) token: Token,
-    /// First come, first served.
+    /// Waiting sessions, in arrival order.
     pub(crate) waiting: VecDeque<SessionId>,
 }
 
-/// The state.
+/// The replicated state.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Service {
     pub(crate) clock: LogClock,
-    /// Added to each place in the log.
+    /// Offset added to each log index.
     pub(crate) raised: u64,
-    /// Invariant: every holder and every waiting session is one of these.
+    /// Invariant: contains every holder and every waiting session.
     pub(crate) sessions: BTreeMap<SessionId, Session>,
     pub(crate) locks: BTreeMap<Bytes, Lock>,
-    /// The last change of a lock.
+    /// Log index of the latest lock event.
     pub(crate) changed: u64,
-    /// Changes after this are among `events`.
+    /// `events` contains every event after this log index.
     pub(crate) forgotten: u64,
     pub(crate) events: VecDeque<Event>,
-    /// Of the names in `events`.
+    /// Total size of the names in `events`.
     event_bytes: usize,
 }
 
@@ -80,7 +83,7 @@ impl Service {
         self.events.push_back(event);
     }
 
-    fn tell(&mut self, at: u64, name: Bytes, token: Token, change: Change) {
+    fn record_event(&mut self, at: u64, name: Bytes, token: Token, change: Change) {
         self.changed = at;
         self.remember(Event {
             at,
@@ -88,7 +91,7 @@ impl Service {
             token,
             change,
         });
-        // Whole places only: one tick can end many sessions.
+        // Discard all events of a log index together: one tick can expire many sessions.
         while (self.events.len() > EVENTS || self.event_bytes > EVENT_BYTES)
             && let Some(oldest) = self.events.pop_front()
         {
@@ -97,7 +100,7 @@ impl Service {
         }
     }
 
-    /// The holder is gone: the lock goes to the first session that waits.
+    /// Passes the lock from its departed holder to the first waiting session.
     fn pass_on(&mut self, at: u64, name: &Bytes, change: Change) {
         let Some(lock) = self.locks.get_mut(name) else {
             return;
@@ -108,14 +111,14 @@ impl Service {
             Some(next) => (lock.holder, lock.token) = (next, at),
             None => drop(self.locks.remove(name)),
         }
-        self.tell(at, name.clone(), before, change);
+        self.record_event(at, name.clone(), before, change);
         if next.is_some() {
-            self.tell(at, name.clone(), at, Change::Granted);
+            self.record_event(at, name.clone(), at, Change::Granted);
         }
     }
 
-    /// These sessions are over. All of them go before any of their locks is passed on: the next holder
-    /// must not be one of them, or one token would be given twice.
+    /// Ends these sessions. All are removed before any lock is passed on: if one of them became the
+    /// next holder, the same token would be issued twice.
     fn end(&mut self, at: u64, ended: &[SessionId]) {
         for session in ended {
             self.sessions.remove(session);
@@ -135,7 +138,7 @@ impl Service {
     fn tick(&mut self, at: u64, tick: Tick) {
         let before = self.clock;
         self.clock.hear(tick);
-        // A tick of a leader of the past changes nothing: it may be older than a lease that has not begun.
+        // Ignore a tick from a former leader: it may predate a lease that has not started.
         let (now, is_new) = (self.clock.now(), self.clock != before);
         let sessions = self.sessions.iter_mut();
         let over = sessions.filter_map(|(id, session)| session.ticks(now, is_new).then_some(*id));
@@ -153,25 +156,28 @@ impl Service {
                 waiting: VecDeque::new(),
             };
             self.locks.insert(name.clone(), lock);
-            self.tell(at, name, at, Change::Granted);
+            self.record_event(at, name, at, Change::Granted);
             return Outcome::Held { token: at };
         };
         if waits && lock.holder != session && !lock.waiting.contains(&session) {
             lock.waiting.push_back(session);
         }
-        match self.stands(session, &name) {
+        match self.standing(session, &name) {
             Outcome::NotHeld {} => Outcome::Busy {
                 token: self.locks[&name].token,
             },
-            stands => stands,
+            standing => standing,
         }
     }
 
     fn release(&mut self, at: u64, session: SessionId, name: &Bytes) -> Outcome {
-        match self.stands(session, name) {
+        match self.standing(session, name) {
             Outcome::Held { .. } => self.pass_on(at, name, Change::Released),
             Outcome::Waiting { .. } => {
-                let lock = self.locks.get_mut(name).expect("it waits for it");
+                let lock = self
+                    .locks
+                    .get_mut(name)
+                    .expect("the session is queued for this lock");
                 lock.waiting.retain(|one| *one != session);
             }
             other => return other,
@@ -179,7 +185,7 @@ impl Service {
         Outcome::Done {}
     }
 
-    fn stands(&self, session: SessionId, name: &Bytes) -> Outcome {
+    fn standing(&self, session: SessionId, name: &Bytes) -> Outcome {
         let Some(lock) = self.locks.get(name) else {
             return Outcome::NotHeld {};
         };
@@ -211,12 +217,12 @@ impl Service {
         }
     }
 
-    fn answer(&self, query: &Operation) -> Outcome {
+    fn evaluate(&self, query: &Operation) -> Outcome {
         match query {
             Operation::Stands { session, .. } if !self.sessions.contains_key(session) => {
                 Outcome::NoSession {}
             }
-            Operation::Stands { session, name } => self.stands(*session, name),
+            Operation::Stands { session, name } => self.standing(*session, name),
             Operation::Check { name, token } => Outcome::Sequencer {
                 is_valid: self.locks.get(name).is_some_and(|l| l.token == *token),
             },
@@ -231,7 +237,7 @@ impl Service {
         }
     }
 
-    fn carry_out(&mut self, at: u64, operation: Operation) -> Outcome {
+    fn execute(&mut self, at: u64, operation: Operation) -> Outcome {
         let now = self.clock.now();
         match operation {
             Operation::Tick { tick } => self.tick(at, tick),
@@ -259,11 +265,11 @@ impl Service {
                 return Outcome::NoSession {};
             }
             Operation::Keep { session } => {
-                let session = self.sessions.get_mut(&session).expect("looked for above");
+                let session = self.sessions.get_mut(&session).expect("checked above");
                 *session = Session::new(session.lease);
             }
             Operation::EarlierKeep { session } => {
-                let session = self.sessions.get_mut(&session).expect("looked for above");
+                let session = self.sessions.get_mut(&session).expect("checked above");
                 *session = Session::begins(now, session.lease);
             }
             Operation::Close { session } => self.end(at, &[session]),
@@ -273,7 +279,7 @@ impl Service {
                 waits,
             } => return self.acquire(at, session, name, waits),
             Operation::Release { session, name } => return self.release(at, session, &name),
-            query => return self.answer(&query),
+            query => return self.evaluate(&query),
         }
         Outcome::Done {}
     }
@@ -283,7 +289,7 @@ impl StateMachine for Service {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let operation = Operation::decode(Bytes::copy_from_slice(command));
         encode(&match operation {
-            Ok(operation) => self.carry_out(index.0.saturating_add(self.raised), operation),
+            Ok(operation) => self.execute(index.0.saturating_add(self.raised), operation),
             Err(_) => Outcome::Malformed {},
         })
     }
@@ -300,7 +306,7 @@ impl StateMachine for Service {
 
     fn read(&self, _: Index, query: &[u8]) -> Bytes {
         let query = Operation::decode(Bytes::copy_from_slice(query));
-        encode(&query.map_or(Outcome::Malformed {}, |query| self.answer(&query)))
+        encode(&query.map_or(Outcome::Malformed {}, |query| self.evaluate(&query)))
     }
 
     type Snapshot = Box<dyn Iterator<Item = Bytes> + Send>;

@@ -1,4 +1,4 @@
-//! Snapshots of the lock service: the state as bytes, piece by piece.
+//! Snapshots of the lock service: the state, encoded as a sequence of pieces.
 
 use super::{
     commands::{Event, encode},
@@ -72,7 +72,7 @@ impl Service {
         });
         let events = self.events.into_iter();
         let events = events.map(|event| Piece::Happened { event });
-        // Earlier versions know no such piece.
+        // Earlier versions cannot decode this piece.
         let raised = (self.raised > 0).then_some(Piece::Raised { by: self.raised });
         let pieces = std::iter::once(head).chain(raised);
         let pieces = pieces.chain(sessions).chain(locks);

@@ -1,5 +1,6 @@
-//! A configuration store in the manner of etcd and Consul: put, get, delete, compare-and-swap, transactions,
-//! watch by prefix, leases. Three processes, any of which may die.
+//! A configuration store modelled on etcd and Consul: put, get, delete, compare-and-swap,
+//! transactions, watch by prefix and leases. It runs as three processes and tolerates the failure
+//! of any one.
 //!
 //! ```text
 //! A=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003               # in every terminal
@@ -8,13 +9,12 @@
 //! cargo run --example config_store -- /tmp/config $A watch /service/
 //! ```
 //!
-//! When a lease ends is decided by the log, by a clock that the leading node moves with commands like any
-//! other ([`LogClock`](consensus_core::LogClock)): a lease may live longer than it was promised, and never
-//! shorter.
+//! The log decides when a lease expires: the leader advances a replicated clock with ordinary
+//! commands ([`LogClock`](consensus_core::LogClock)). A lease may expire late, but never early.
 //!
-//! A client can send such a command too, and end leases early. It gains nothing by that: any client
-//! with a certificate of this cluster may delete any key. A service whose clients may not trust each
-//! other puts a server of its own in front, which takes their requests and makes the commands.
+//! A client can also send such a command and expire leases early. That gives it no extra power: any
+//! client with a certificate of this cluster may delete any key. If the clients do not trust each
+//! other, put a server in front that accepts their requests and builds the commands.
 
 mod store;
 
@@ -41,7 +41,7 @@ const USAGE: &str = "usage: config_store DIR ADDRESS,… COMMAND
   grant SECONDS                prints a lease
   keep LEASE                   lets a lease begin anew";
 
-/// How often the leading node logs how much time has passed.
+/// How often the leader logs the elapsed time.
 const TICK: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -64,7 +64,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
-        // What the node has to say, such as who leads. It goes on when its terminal is closed.
+        // Log the node's events, such as leader changes. The node keeps running if its terminal is
+        // closed.
         let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
         log.with_ansi(false).log_internal_errors(false).init();
         let store = Store::default();
@@ -72,7 +73,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         node.keep_time(TICK, |tick| encode(&Operation::Tick { tick }))?;
         return Ok(node.wait().await?);
     }
-    // A session waits for the cluster, so it is opened only for a command that is right.
+    // Opening a session waits for the cluster, so validate the command first.
     let operation = match command[..] {
         ["put", key, value] => put(key, value, None),
         ["put", key, value, lease] => put(key, value, Some(lease.parse()?)),
@@ -155,8 +156,8 @@ fn transaction(mut parts: &[&str]) -> Result<Operation, Box<dyn Error>> {
 }
 
 async fn ask(session: &mut Session, operation: &Operation) -> Result<Outcome, Box<dyn Error>> {
-    let answer = session.call(encode(operation)).await?;
-    Ok(Outcome::decode(answer)?)
+    let response = session.call(encode(operation)).await?;
+    Ok(Outcome::decode(response)?)
 }
 
 fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
@@ -202,7 +203,8 @@ fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Page after page: the state may be larger than one answer. Each page is of its own moment.
+/// Lists keys page by page, because the state may not fit one response. Each page is read at a
+/// different time.
 async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>> {
     let (prefix, mut after) = (bytes(prefix), None);
     loop {
@@ -222,9 +224,9 @@ async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>>
     }
 }
 
-/// Prints changes, whichever nodes answer.
+/// Prints changes, and keeps going when nodes fail.
 async fn watch(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>> {
-    // Later than any revision: the answer is the current one.
+    // Query past the last revision, so that the response carries the current one.
     let mut after = u64::MAX;
     loop {
         let prefix = bytes(prefix);

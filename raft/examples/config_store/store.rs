@@ -1,5 +1,5 @@
-//! The store as a state machine: everything that happens to it, the passing of time included, comes
-//! from the log, so that every replica agrees on what exists.
+//! The store as a state machine. All input, including the passage of time, comes from the log, so
+//! every replica agrees on which keys exist.
 
 use bytes::Bytes;
 use consensus_core::{Index, LogClock, StateMachine, Tick, Wire, codec, wire::kept};
@@ -8,28 +8,28 @@ use std::{
     ops::Bound,
 };
 
-/// Changes that a watch may still ask for.
+/// Maximum number of changes retained for watches.
 const HISTORY: usize = 10_000;
-/// Bytes of their keys and values: large values are forgotten sooner.
+/// Maximum total size of the keys and values in retained changes.
 const HISTORY_BYTES: usize = 16 << 20;
-/// Bytes of the keys and values in an answer, unless the first one alone has more. The task that makes it carries out the
-/// commands too.
+/// Maximum size of the keys and values in a response, unless the first entry alone is larger. The
+/// task that builds a response also applies the commands.
 const PAGE_BYTES: usize = 1 << 20;
-/// Bytes that an answer has beside each key and its value, at most.
+/// Upper bound on the encoding overhead of each entry in a response.
 const LENGTHS: usize = 16;
-/// The end of a lease that the clock cannot count to, and of one that has not begun.
+/// The expiry of a lease that would overflow the clock, and of one that has not started.
 const NEVER: u64 = u64::MAX;
 
-/// The commands of clients, and (`Tick`) of the leading node.
+/// A command. The leader proposes `Tick`; clients send the others.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
-    /// Writes; with a lease, until that ends.
+    /// Writes a key. With a lease, the key is deleted when the lease expires.
     Put {
         key: Bytes,
         value: Bytes,
         lease: Option<u64>,
     },
-    /// Writes only if the key still has this revision; 0: only if there is none.
+    /// Writes a key only if it still has this revision. Revision 0 requires the key to be absent.
     CompareAndSwap {
         key: Bytes,
         revision: u64,
@@ -41,44 +41,46 @@ pub(crate) enum Operation {
     Get {
         key: Bytes,
     },
-    /// All keys with this prefix, as earlier versions ask for them. Too many for one answer give none.
+    /// Lists all keys with this prefix, for clients of earlier versions. Returns no keys if they do
+    /// not fit one response.
     List {
         prefix: Bytes,
     },
-    /// The first keys with this prefix, or the first after that one.
+    /// Lists one page of keys with this prefix, optionally starting after a key.
     Page {
         prefix: Bytes,
         after: Option<Bytes>,
     },
-    /// Changes of keys with this prefix after that revision.
+    /// Lists the changes after a revision, for keys with this prefix.
     Watch {
         prefix: Bytes,
         after: u64,
     },
-    /// Opens a lease of so many milliseconds; one that the clock cannot count to never ends. It counts from the next
-    /// tick, because the clock is behind until then.
+    /// Grants a lease of the given number of milliseconds. A lease that would overflow the clock
+    /// never expires. The lease starts at the next tick, because the store's clock lags until then.
     Grant {
         ttl: u64,
     },
-    /// A lease begins anew, as after `Grant`.
+    /// Renews a lease. It restarts at the next tick, as after `Grant`.
     KeepAlive {
         lease: u64,
     },
-    /// `Grant` as earlier versions have logged it: counted from the last tick, so that it could end too early. What is
-    /// in a log keeps its meaning, or replicas would differ.
+    /// `Grant` as logged by earlier versions: the lease starts at the previous tick, so it can
+    /// expire too early. A logged command must keep its meaning, or replicas would diverge.
     EarlierGrant {
         ttl: u64,
     },
-    /// The same for `KeepAlive`.
+    /// `KeepAlive` as logged by earlier versions.
     EarlierKeepAlive {
         lease: u64,
     },
-    /// Time has passed. The only clock of the store.
+    /// Advances the store's clock, which has no other source of time.
     Tick {
         tick: Tick,
     },
-    /// Changes several keys at one revision, if each key in `compare` still has its revision (0: is not there); otherwise
-    /// none. Without a value a key is deleted. What is written ends with the lease, if one is given.
+    /// Changes several keys atomically at one revision, if each key in `compare` still has the
+    /// given revision (0 means absent). A change without a value deletes the key. If a lease is
+    /// given, the written keys expire with it.
     Transact {
         compare: Vec<(Bytes, u64)>,
         changes: Vec<(Bytes, Option<Bytes>)>,
@@ -104,8 +106,8 @@ codec! {
     }
 }
 
-/// The result of a command. A revision is the place in the log that made it. After a restore from a backup, revisions
-/// that are not in the backup are given again: clients read anew.
+/// The result of a command. A revision is the log index of the command that made the change. After
+/// a restore from a backup, revisions newer than the backup are reused, so clients must read again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     Done {
@@ -115,21 +117,21 @@ pub(crate) enum Outcome {
         revision: u64,
         value: Bytes,
     },
-    /// No such key, or lease.
+    /// The key or lease does not exist.
     Missing {},
-    /// The key has another revision; 0: it is gone.
+    /// The key has a different revision; 0 means that it is absent.
     Mismatch {
         revision: u64,
     },
     List {
         entries: Vec<(Bytes, Bytes)>,
     },
-    /// Up to `revision`, these keys changed; without a value a key is gone.
+    /// The changes up to `revision`. A change without a value is a deletion.
     Changes {
         revision: u64,
         changes: Vec<(Bytes, Option<Bytes>)>,
     },
-    /// The store no longer knows what changed after that revision: list, then watch from here.
+    /// The requested changes were discarded. List the keys, then watch from this revision.
     Forgotten {
         revision: u64,
     },
@@ -137,12 +139,12 @@ pub(crate) enum Outcome {
         lease: u64,
     },
     Malformed {},
-    /// `is_last`: no other keys follow.
+    /// One page of keys. `is_last` is true if no more keys follow.
     Page {
         entries: Vec<(Bytes, Bytes)>,
         is_last: bool,
     },
-    /// The first key of a transaction that has another revision; 0: it is gone.
+    /// The first compared key of a transaction whose revision differs; 0 means that it is absent.
     Differs {
         key: Bytes,
         revision: u64,
@@ -181,7 +183,7 @@ struct Entry {
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     ttl: u64,
-    /// Set by the first tick after it was granted or kept, and [`NEVER`] until then.
+    /// Expiry time. It is [`NEVER`] until the first tick after the grant or renewal.
     ends: u64,
 }
 
@@ -198,18 +200,18 @@ impl Change {
     }
 }
 
-/// The state.
+/// The replicated state.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Store {
     clock: LogClock,
-    /// The last change.
+    /// Revision of the latest change.
     revision: u64,
-    /// Changes after this are in `history`.
+    /// `history` contains every change after this revision.
     forgotten: u64,
     entries: BTreeMap<Bytes, Entry>,
     leases: BTreeMap<u64, Lease>,
     history: VecDeque<Change>,
-    /// Of all changes in `history`.
+    /// Total size of the changes in `history`.
     history_bytes: usize,
 }
 
@@ -231,7 +233,7 @@ impl Store {
             key,
             value,
         });
-        // Whole revisions only: the end of a lease changes many keys at once.
+        // Discard all changes of a revision together: an expiring lease deletes many keys.
         while (self.history.len() > HISTORY || self.history_bytes > HISTORY_BYTES)
             && let Some(oldest) = self.history.pop_front()
         {
@@ -244,7 +246,8 @@ impl Store {
         if lease.is_some_and(|lease| !self.leases.contains_key(&lease)) {
             return Outcome::Missing {};
         }
-        // Both are slices of the command. The map keeps the first copy of a key, and that would keep the first value.
+        // Key and value are slices of the command. The map retains the first copy of a key, which
+        // would pin the first value in memory.
         let (key, value) = (Bytes::copy_from_slice(key), kept(value));
         let entry = Entry {
             value,
@@ -268,12 +271,12 @@ impl Store {
                 return Outcome::Differs { key, revision };
             }
         }
-        // Before the first change: all are made, or none.
+        // Validate before the first change, so that the transaction is atomic.
         if lease.is_some_and(|lease| !self.leases.contains_key(&lease)) {
             return Outcome::Missing {};
         }
         for (key, value) in changes {
-            // Copied: a slice would keep the values of all other keys in memory.
+            // Copy the bytes: a slice would pin the values of all other keys in memory.
             let key = Bytes::copy_from_slice(&key);
             let entry = value.map(|value| Entry {
                 value: Bytes::copy_from_slice(&value),
@@ -287,7 +290,7 @@ impl Store {
         Outcome::Done { revision }
     }
 
-    /// Milliseconds.
+    /// Returns the store's clock in milliseconds.
     fn now(&self) -> u64 {
         self.clock.now().as_millis() as u64
     }
@@ -298,10 +301,10 @@ impl Store {
         let now = self.now();
         let mut ended = Vec::new();
         for (id, lease) in &mut self.leases {
-            // A tick of a leader of the past changes nothing: it may be older than a lease that has not begun.
+            // Ignore a tick from a former leader: it may predate a lease that has not started.
             if lease.ends == NEVER && self.clock != before {
-                // One more, because the clock leaves out parts of milliseconds. An overflow would crash every node, again
-                // at each start, for the command stays in the log.
+                // Add one millisecond, because the clock rounds down. An overflow would crash every
+                // node, and again at each restart, because the command stays in the log.
                 lease.ends = now.saturating_add(lease.ttl).saturating_add(1);
             }
             if lease.ends <= now && lease.ends < NEVER {
@@ -314,7 +317,7 @@ impl Store {
         Outcome::Done { revision }
     }
 
-    /// These leases, in their order, are over. One look at all keys, however many leases end at once.
+    /// Expires `leases`, which must be sorted. Scans the keys once, however many leases expire.
     fn end(&mut self, revision: u64, leases: &[u64]) {
         let mut keys = Vec::new();
         for (key, entry) in &self.entries {
@@ -323,7 +326,7 @@ impl Store {
                 keys.push((place, key.clone()));
             }
         }
-        // Every replica shows its watches the same order: by lease, then by key.
+        // Every replica must report the same order to watches: by lease, then by key.
         keys.sort_unstable();
         for (_, key) in keys {
             self.change(revision, key, None);
@@ -351,7 +354,7 @@ impl Store {
         Outcome::Page { entries, is_last }
     }
 
-    fn answer(&self, query: &Operation) -> Outcome {
+    fn evaluate(&self, query: &Operation) -> Outcome {
         match query {
             Operation::Get { key } => match self.entries.get(key) {
                 Some(entry) => Outcome::Value {
@@ -387,7 +390,7 @@ impl Store {
         }
     }
 
-    fn carry_out(&mut self, revision: u64, operation: Operation) -> Outcome {
+    fn execute(&mut self, revision: u64, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, lease } => self.put(revision, &key, &value, lease),
             Operation::CompareAndSwap {
@@ -439,7 +442,7 @@ impl Store {
                 changes,
                 lease,
             } => self.transact(revision, compare, changes, lease),
-            query => self.answer(&query),
+            query => self.evaluate(&query),
         }
     }
 }
@@ -483,7 +486,7 @@ impl StateMachine for Store {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let operation = Operation::decode(Bytes::copy_from_slice(command));
         encode(&match operation {
-            Ok(operation) => self.carry_out(index.0, operation),
+            Ok(operation) => self.execute(index.0, operation),
             Err(_) => Outcome::Malformed {},
         })
     }
@@ -500,12 +503,12 @@ impl StateMachine for Store {
 
     fn read(&self, _: Index, query: &[u8]) -> Bytes {
         let query = Operation::decode(Bytes::copy_from_slice(query));
-        encode(&query.map_or(Outcome::Malformed {}, |query| self.answer(&query)))
+        encode(&query.map_or(Outcome::Malformed {}, |query| self.evaluate(&query)))
     }
 
     type Snapshot = Box<dyn Iterator<Item = Bytes> + Send>;
 
-    /// The bytes are shared with the state, and encoded only when the snapshot is written.
+    /// The snapshot shares its bytes with the state, and is encoded only when it is written.
     fn snapshot(&self) -> Self::Snapshot {
         let Self {
             clock,

@@ -68,7 +68,7 @@ impl Changes {
         let mut stopping = self.stopping.clone();
         let mut permit = None;
         loop {
-            // Taken before the query: a change that its answer lacks is a later entry than this one.
+            // Read before the query: a change that the response lacks is in a later entry.
             let seen = self.applied.progress().applied;
             let key = key.to_owned();
             let entry = group.read(&Get { key }).await?;

@@ -1,4 +1,5 @@
-//! A key-value store over HTTP on three machines, any one of which may die. Reads are linearizable.
+//! A key-value store over HTTP on three machines, any one of which may fail. Reads are
+//! linearizable.
 //!
 //! ```text
 //! A=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 # in every terminal
@@ -50,10 +51,10 @@ const CONNECTIONS: usize = 256;
 const WAITERS: usize = CONNECTIONS * 3 / 4;
 /// How long a new connection has for its first request before it may be closed to make room.
 const GRACE: Duration = Duration::from_secs(2);
-/// A connection without a request is closed after this time. Load balancers keep theirs for 60 s, and a request that
-/// meets the end of its connection fails.
+/// An idle connection is closed after this time. It must outlast the 60 s for which load balancers
+/// keep theirs, because a request that races with the close fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a node that is stopped waits for open requests.
+/// How long a node waits for requests in flight when it shuts down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -62,7 +63,7 @@ type Group = TypedClient<Store>;
 /// While a snapshot is written, the state takes three times its memory: see [`Typed`].
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Store {
-    /// Commands so far.
+    /// The number of commands applied.
     version: u64,
     entries: BTreeMap<String, Entry>,
 }
@@ -85,8 +86,9 @@ struct Reply {
     is_rejected: bool,
 }
 
-/// A node that does not know a field of a later version refuses the command. Otherwise it would drop the field, and carry
-/// out another command than the rest. Upgrade all nodes before one of them sends the field.
+/// A node rejects a command with a field from a later version. Otherwise it would drop the field
+/// and execute a different command than the other replicas. Upgrade all nodes before any of them
+/// sends a new field.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 enum Command {
@@ -205,7 +207,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
     }
     // Install the handler first, so that a signal during startup also stops the node in order.
     let mut terminate = signal(SignalKind::terminate())?;
-    // What the node has to say, such as who leads. It goes on when its terminal is closed.
+    // Log the node's events, such as leader changes. The node keeps running if its terminal is
+    // closed.
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     log.with_ansi(false).log_internal_errors(false).init();
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
@@ -224,7 +227,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         ended = node.wait() => return Ok(ended?),
         _ = terminate.recv() => {}
     }
-    // First no new requests, then an answer to those that are open; and a node that leads hands over.
+    // Stop accepting requests, then finish those in flight. A leader also transfers leadership.
     serving.abort();
     stop.send_replace(());
     let _ = timeout(STOP_TIMEOUT, stop.closed()).await;
@@ -235,7 +238,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
 async fn main() {
     if let Err(error) = run().await {
         eprintln!("{}", net_quic::explain(&*error));
-        // To return would wait for the store, should it hang.
+        // Returning would wait for the store, which may hang.
         process::exit(1);
     }
 }

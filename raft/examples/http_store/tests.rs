@@ -14,9 +14,9 @@ use tokio::{
     time::advance,
 };
 
-/// A client sends a command again when it reads 503.
+/// A client retries a command after status 503.
 #[test]
-fn a_write_that_may_have_been_carried_out_is_not_said_to_be_undone() {
+fn write_with_unknown_outcome_is_not_reported_as_not_executed() {
     let status = |method, error: TypedCallError| failure(&method, &error.into()).0.as_u16();
     let expired = || SessionError::Refused(Refusal::SessionExpired).into();
     let perhaps: [TypedCallError; 4] = [
@@ -33,9 +33,9 @@ fn a_write_that_may_have_been_carried_out_is_not_said_to_be_undone() {
     assert_eq!(status(Method::GET, expired()), 503);
 }
 
-/// This version, as the node that is not upgraded yet, would keep a value that was to expire.
+/// If it ignored the field, a node that is not yet upgraded would keep a value that should expire.
 #[test]
-fn a_command_with_a_field_of_a_later_version_is_refused_whole() {
+fn command_with_a_field_from_a_later_version_is_rejected() {
     #[derive(Serialize, Deserialize)]
     enum Later {
         Put {
@@ -59,13 +59,13 @@ fn a_command_with_a_field_of_a_later_version_is_refused_whole() {
     };
     let put = typed::command::<LaterStore>(&put).expect("it can be written");
     let mut replica = Typed(Store::default());
-    let answer = typed::reply::<Store>(&replica.apply(Index(1), &put));
-    assert!(matches!(answer, Err(TypedError::Refused(why)) if why.contains("expires")));
+    let response = typed::reply::<Store>(&replica.apply(Index(1), &put));
+    assert!(matches!(response, Err(TypedError::Refused(why)) if why.contains("expires")));
     assert!(replica.0.entries.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_ends_when_its_client_takes_nothing_and_not_when_it_is_slow() {
+async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
     let (near, mut far) = duplex(10);
     let response = tokio::spawn(async move { Sending::new(near).write_all(&[0; 100]).await });
     for _ in 0..8 {
@@ -90,7 +90,7 @@ async fn put(group: &Group, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_waits_for_the_next_write_through_a_failover_and_not_for_a_node_that_stops() {
+async fn waiting_request_survives_a_failover_and_ends_on_shutdown() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Typed(Store::default())).await;
     let client = cluster.dir().client().expect("its folder is there");
     let group = client.typed(Duration::from_secs(60));

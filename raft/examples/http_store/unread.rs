@@ -11,7 +11,8 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// How long a client may take nothing of a response. Without a limit, a few clients could keep all connections for ever.
+/// How long a client may stall without reading a response. Without a limit, a few clients could
+/// hold all connections forever.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The sending half of a connection: fails when nothing could be sent for [`UNREAD_TIMEOUT`].

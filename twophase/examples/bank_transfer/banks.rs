@@ -16,7 +16,7 @@ const ANOTHER_AMOUNT: &str = "another amount was paid under this name";
 const NO_FUNDS: &str = "the account has too little money";
 
 /// The reason for rejecting a payment whose name is in the table with the amount `paid`.
-fn refusal(paid: i64, amount: i64) -> &'static str {
+fn rejection_reason(paid: i64, amount: i64) -> &'static str {
     if paid == amount {
         PAID_BEFORE
     } else {
@@ -55,7 +55,7 @@ impl postgres::Perform for Bank {
         if client.execute(insert, &[&name, &amount]).await? == 0 {
             let paid = "SELECT amount FROM payment WHERE name = $1";
             let paid = client.query_one(paid, &[&name]).await?;
-            return Err(refusal(paid.try_get(0)?, amount).into());
+            return Err(rejection_reason(paid.try_get(0)?, amount).into());
         }
         let update = "UPDATE account SET balance = balance + $1 WHERE id = 1 AND balance + $1 >= 0";
         match client.execute(update, &[&amount]).await? {
@@ -133,7 +133,7 @@ pub(crate) use with_mysql::mysql;
 
 #[cfg(feature = "mysql")]
 mod with_mysql {
-    use super::{Account, Anything, Bank, NO_FUNDS, refusal, report, wait};
+    use super::{Account, Anything, Bank, NO_FUNDS, rejection_reason, report, wait};
     use bytes::Bytes;
     use consensus_core::{ClusterId, NodeId};
     use mysql_async::{Conn, Error, Opts, prelude::Queryable as _};
@@ -152,7 +152,7 @@ mod with_mysql {
                     let paid = "SELECT amount FROM payment WHERE name = ? LOCK IN SHARE MODE";
                     let paid = connection.exec_first(paid, (name,)).await?;
                     let paid = paid.ok_or("the payment is there, and cannot be read")?;
-                    return Err(refusal(paid, amount).into());
+                    return Err(rejection_reason(paid, amount).into());
                 }
                 inserted => inserted?,
             }

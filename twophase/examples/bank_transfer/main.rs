@@ -89,7 +89,7 @@ impl Cluster {
 pub(crate) async fn main() -> ExitCode {
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match carry_out(&words).await {
+    match execute(&words).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("{}", net_quic::explain(&*why));
@@ -98,7 +98,7 @@ pub(crate) async fn main() -> ExitCode {
     }
 }
 
-async fn carry_out(words: &[&str]) -> Anything<()> {
+async fn execute(words: &[&str]) -> Anything<()> {
     let [dir, addresses, command @ ..] = words else {
         return Err(USAGE.into());
     };

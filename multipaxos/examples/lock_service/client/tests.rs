@@ -6,7 +6,7 @@ use net_quic::testing::TestDir;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// With a client of a node that remembers two sessions.
+/// Runs `test` with a client of a node that retains two sessions.
 async fn run(test: impl AsyncFnOnce(Client)) {
     let dir = TestDir::new(1);
     let settings = dir.settings::<MultiPaxos>(NodeId(1)).unwrap();
@@ -21,13 +21,13 @@ async fn run(test: impl AsyncFnOnce(Client)) {
 }
 
 #[tokio::test]
-async fn questions_end_no_session() {
+async fn queries_evict_no_session() {
     run(async |client| {
         let mut caller = Caller::connect(&client).await.unwrap();
         for _ in 0..2 {
             let name = "door".into();
-            let answer = query(&client, &Operation::Holder { name }).await.unwrap();
-            assert_eq!(answer, Outcome::Free {});
+            let outcome = query(&client, &Operation::Holder { name }).await.unwrap();
+            assert_eq!(outcome, Outcome::Free {});
         }
         let opened = caller.ask(&Operation::Open { lease: 1 }).await.unwrap();
         assert!(matches!(opened, Outcome::Session { .. }), "{opened:?}");
@@ -35,9 +35,9 @@ async fn questions_end_no_session() {
     .await;
 }
 
-/// A long lease is taken in order to outlive an outage.
+/// The purpose of a long lease is to outlive an outage.
 #[tokio::test]
-async fn a_holder_asks_until_its_lease_is_over() {
+async fn holder_retries_until_its_lease_expires() {
     run(async |client| {
         let caller = Caller::connect(&client).await.unwrap();
         let holder = Holder::open(caller, HOUR).await.unwrap();

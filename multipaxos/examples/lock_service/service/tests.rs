@@ -3,12 +3,12 @@ use consensus_core::Epoch;
 use proptest::prelude::*;
 
 fn ask(service: &mut Service, at: u64, operation: &Operation) -> Outcome {
-    let answer = service.apply(Index(at), &encode(operation));
-    Outcome::decode(answer).expect("just written")
+    let response = service.apply(Index(at), &encode(operation));
+    Outcome::decode(response).expect("just written")
 }
 
-/// Opens a session with a lease of so many milliseconds and has it wait for the lock.
-fn lines_up(service: &mut Service, at: u64, lease: u64) -> Outcome {
+/// Opens a session with a lease of `lease` milliseconds and queues it for the lock.
+fn enqueue(service: &mut Service, at: u64, lease: u64) -> Outcome {
     ask(service, at, &Operation::Open { lease });
     let acquire = Operation::Acquire {
         session: at,
@@ -24,21 +24,21 @@ fn tick(service: &mut Service, at: u64, led: u64) {
     ask(service, at, &Operation::Tick { tick });
 }
 
-/// The leases begin at the next tick.
+/// The leases start at the next tick.
 fn service() -> Service {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
-    let held = lines_up(&mut service, 10, 100);
+    let held = enqueue(&mut service, 10, 100);
     assert_eq!(held, Outcome::Held { token: 11 });
     for (before, at) in [(0, 20), (1, 30), (2, 40)] {
-        let waits = lines_up(&mut service, at, if at == 40 { 900 } else { 100 });
+        let waits = enqueue(&mut service, at, if at == 40 { 900 } else { 100 });
         assert_eq!(waits, Outcome::Waiting { before });
     }
     service
 }
 
 #[test]
-fn whoever_ends_in_the_same_moment_as_the_holder_inherits_nothing() {
+fn waiter_that_expires_with_the_holder_is_not_granted_the_lock() {
     let mut service = service();
     tick(&mut service, 49, 50);
     tick(&mut service, 50, 150);
@@ -57,7 +57,7 @@ fn whoever_ends_in_the_same_moment_as_the_holder_inherits_nothing() {
 }
 
 #[test]
-fn a_lease_that_is_kept_begins_anew() {
+fn renewal_restarts_the_lease() {
     let mut service = service();
     tick(&mut service, 50, 50);
     tick(&mut service, 51, 150);
@@ -71,9 +71,9 @@ fn a_lease_that_is_kept_begins_anew() {
     assert_eq!(ask(&mut service, 56, &keep), Outcome::NoSession {});
 }
 
-/// Every replica has to come to the same state, also from a log that an earlier version began.
+/// Every replica must reach the same state, even from a log written by an earlier version.
 #[test]
-fn a_lease_in_an_old_log_ends_when_it_did() {
+fn lease_in_an_old_log_keeps_its_expiry() {
     let mut service = Service::default();
     tick(&mut service, 1, 100);
     ask(&mut service, 10, &Operation::EarlierOpen { lease: 100 });
@@ -86,19 +86,19 @@ fn a_lease_in_an_old_log_ends_when_it_did() {
     assert_eq!(ask(&mut service, 15, &keep), Outcome::NoSession {});
 }
 
-/// The client counts from when it asked, which may be just before a tick.
+/// The client starts the lease when it sends the request, which may be just before a tick.
 #[test]
-fn no_other_session_gets_a_lock_while_its_holder_is_sure_of_it() {
+fn lock_is_not_reassigned_while_the_holder_considers_it_valid() {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
     tick(&mut service, 2, 100);
     // At 199.
-    lines_up(&mut service, 10, 1_000);
-    lines_up(&mut service, 20, 9_000);
+    enqueue(&mut service, 10, 1_000);
+    enqueue(&mut service, 20, 9_000);
     tick(&mut service, 30, 1_100);
     assert_eq!(service.locks["door".as_bytes()].holder, 10);
     tick(&mut service, 31, 1_150);
-    // At 1249, and the last tick comes again.
+    // At 1249. The last tick is delivered again.
     let keep = Operation::Keep { session: 10 };
     assert_eq!(ask(&mut service, 32, &keep), Outcome::Done {});
     tick(&mut service, 33, 1_150);
@@ -108,11 +108,11 @@ fn no_other_session_gets_a_lock_while_its_holder_is_sure_of_it() {
 }
 
 #[test]
-fn a_lease_longer_than_the_clock_counts_never_ends() {
+fn lease_that_overflows_the_clock_never_expires() {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
     tick(&mut service, 2, 5);
-    lines_up(&mut service, 10, u64::MAX);
+    enqueue(&mut service, 10, u64::MAX);
     let mut restored = Service::default();
     restored.restore(service.snapshot()).expect("just written");
     for mut replica in [service, restored] {
@@ -121,7 +121,7 @@ fn a_lease_longer_than_the_clock_counts_never_ends() {
     }
 }
 
-/// Numbers at which arithmetic goes wrong, and any other.
+/// Generates boundary values and arbitrary numbers.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..6_u64,
@@ -161,7 +161,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 
 proptest! {
     #[test]
-    fn nothing_that_a_client_says_ends_a_node(
+    fn no_client_command_crashes_a_node(
         operations in proptest::collection::vec(operation(), 0..40),
         noise in proptest::collection::vec(any::<u8>(), 0..40),
     ) {
@@ -176,9 +176,9 @@ proptest! {
     }
 }
 
-/// What a lock protects has seen the tokens that were given after the backup, and refuses lower ones.
+/// The protected resource has seen the tokens issued after the backup, and rejects lower ones.
 #[test]
-fn tokens_are_higher_than_ever_once_a_restored_service_is_told() {
+fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
     let service = service();
     let mut restored = Service::default();
     restored.restore(service.snapshot()).expect("just written");
@@ -186,15 +186,15 @@ fn tokens_are_higher_than_ever_once_a_restored_service_is_told() {
         ask(&mut restored, 42, &Operation::Raise { by: 1_000 }),
         Outcome::Done {}
     );
-    // A clock that is behind the one of the last time.
-    let refused = ask(&mut restored, 42, &Operation::Raise { by: 999 });
-    assert_eq!(refused, Outcome::NotRaised { above: 1_000 });
+    // The clock is behind the one used for the previous raise.
+    let outcome = ask(&mut restored, 42, &Operation::Raise { by: 999 });
+    assert_eq!(outcome, Outcome::NotRaised { above: 1_000 });
     let mut again = Service::default();
     again.restore(restored.snapshot()).expect("just written");
     for mut replica in [restored, again] {
         let Outcome::Session { session } = ask(&mut replica, 43, &Operation::Open { lease: 9 })
         else {
-            panic!("it opens sessions");
+            panic!("expected an opened session");
         };
         let acquire = Operation::Acquire {
             session,
@@ -211,7 +211,7 @@ fn everything_survives_a_snapshot() {
     let mut service = service();
     tick(&mut service, 49, 50);
     tick(&mut service, 50, 200);
-    lines_up(&mut service, 60, 100);
+    enqueue(&mut service, 60, 100);
     let mut restored = Service::default();
     restored.restore(service.snapshot()).expect("just written");
     assert_eq!(restored, service);
@@ -221,7 +221,7 @@ fn everything_survives_a_snapshot() {
 fn locks_with_long_names_do_not_fill_the_memory() {
     let mut service = Service::default();
     let Outcome::Session { session } = ask(&mut service, 1, &Operation::Open { lease: 9 }) else {
-        panic!("it opens sessions");
+        panic!("expected an opened session");
     };
     for at in (2..202).step_by(2) {
         let name = Bytes::from(vec![b'a'; 1 << 20]);

@@ -3,8 +3,8 @@ use consensus_core::Epoch;
 use proptest::prelude::*;
 
 fn ask(store: &mut Store, at: u64, operation: &Operation) -> Outcome {
-    let answer = store.apply(Index(at), &encode(operation));
-    Outcome::decode(answer).expect("just written")
+    let response = store.apply(Index(at), &encode(operation));
+    Outcome::decode(response).expect("just written")
 }
 
 fn tick(term: u64, led: u64) -> Operation {
@@ -21,7 +21,7 @@ fn restored(store: &Store) -> Store {
 }
 
 #[test]
-fn a_lease_longer_than_the_clock_counts_never_ends() {
+fn lease_that_overflows_the_clock_never_expires() {
     let mut store = Store::default();
     ask(&mut store, 1, &tick(1, 0));
     ask(&mut store, 2, &tick(1, 5));
@@ -41,9 +41,9 @@ fn a_lease_longer_than_the_clock_counts_never_ends() {
     assert!(matches!(ask(&mut store, 7, &get), Outcome::Value { .. }));
 }
 
-/// The client counts from when it asked, which may be just before a tick.
+/// The client starts the lease when it sends the request, which may be just before a tick.
 #[test]
-fn a_lease_lasts_as_long_as_promised_from_when_it_was_granted_or_kept() {
+fn lease_lasts_its_full_duration_after_grant_or_renewal() {
     let mut store = Store::default();
     ask(&mut store, 1, &tick(1, 0));
     ask(&mut store, 2, &tick(1, 100));
@@ -54,7 +54,7 @@ fn a_lease_lasts_as_long_as_promised_from_when_it_was_granted_or_kept() {
     let keep = Operation::KeepAlive { lease: 3 };
     assert_eq!(ask(&mut store, 5, &keep), Outcome::Lease { lease: 3 });
     let mut store = restored(&store);
-    // Written before the command by a leader that has been succeeded.
+    // A former leader wrote this tick before the command.
     ask(&mut store, 6, &tick(2, 0));
     ask(&mut store, 7, &Operation::Grant { ttl: 1_000 });
     ask(&mut store, 8, &tick(1, 1_150));
@@ -67,9 +67,9 @@ fn a_lease_lasts_as_long_as_promised_from_when_it_was_granted_or_kept() {
     assert_eq!(ask(&mut store, 14, &keep), Outcome::Missing {});
 }
 
-/// Every replica has to come to the same state, also from a log that an earlier version began.
+/// Every replica must reach the same state, even from a log written by an earlier version.
 #[test]
-fn a_lease_in_an_old_log_ends_when_it_did() {
+fn lease_in_an_old_log_keeps_its_expiry() {
     let mut store = Store::default();
     ask(&mut store, 1, &tick(1, 100));
     ask(&mut store, 2, &Operation::EarlierGrant { ttl: 1_000 });
@@ -115,9 +115,9 @@ fn put(store: &mut Store, at: u64, key: &'static str, lease: u64) {
     assert_eq!(ask(store, at, &put), Outcome::Done { revision: at });
 }
 
-/// An earlier version, which looked for the keys of one lease after another, may run at the other nodes.
+/// Other nodes may run an earlier version, which scanned the keys once per lease.
 #[test]
-fn keys_of_leases_that_end_at_once_go_by_lease_and_then_by_key() {
+fn keys_that_expire_together_are_ordered_by_lease_then_key() {
     let mut store = Store::default();
     ask(&mut store, 1, &tick(1, 0));
     for lease in [2, 3, 4] {
@@ -140,7 +140,7 @@ fn keys_of_leases_that_end_at_once_go_by_lease_and_then_by_key() {
         after: 10,
     };
     let Outcome::Changes { changes, .. } = ask(&mut store, 12, &watch) else {
-        panic!("nothing is forgotten");
+        panic!("expected the complete history");
     };
     let expected = ["c", "d", "a", "b"].map(|key| (Bytes::from(key), None));
     assert_eq!(changes, expected);
@@ -148,7 +148,7 @@ fn keys_of_leases_that_end_at_once_go_by_lease_and_then_by_key() {
 }
 
 #[test]
-fn a_state_larger_than_an_answer_is_listed_page_after_page() {
+fn state_larger_than_one_response_is_listed_in_pages() {
     let mut store = Store::default();
     for at in 0..40 {
         let put = Operation::Put {
@@ -171,10 +171,10 @@ fn a_state_larger_than_an_answer_is_listed_page_after_page() {
         let prefix = "a".into();
         let page = encode(&Operation::Page { prefix, after });
         assert!(store.is_read(&page));
-        let answer = store.read(Index(50), &page);
-        assert!(answer.len() < 8 << 20, "{}", answer.len());
-        let Ok(Outcome::Page { entries, is_last }) = Outcome::decode(answer) else {
-            panic!("a page was asked for");
+        let response = store.read(Index(50), &page);
+        assert!(response.len() < 8 << 20, "{}", response.len());
+        let Ok(Outcome::Page { entries, is_last }) = Outcome::decode(response) else {
+            panic!("expected a page");
         };
         listed.extend(entries.into_iter().map(|(key, _)| key));
         if is_last {
@@ -215,7 +215,7 @@ fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
         prefix: Bytes::new(),
         after: 4,
     };
-    // A key that was not there is not deleted.
+    // Deleting an absent key is not a change.
     let told = Outcome::Changes {
         revision: 7,
         changes: changes[..3].to_vec(),
@@ -223,10 +223,10 @@ fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
     assert_eq!(ask(&mut store, 8, &watch), told);
     ask(&mut store, 9, &tick(1, 1));
     ask(&mut store, 10, &tick(1, 200));
-    assert!(store.entries.is_empty(), "they end with the lease");
+    assert!(store.entries.is_empty(), "the keys expire with the lease");
 }
 
-/// Numbers at which arithmetic goes wrong, and any other.
+/// Generates boundary values and arbitrary numbers.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..6_u64,
@@ -281,7 +281,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 
 proptest! {
     #[test]
-    fn nothing_that_a_client_says_ends_a_node(
+    fn no_client_command_crashes_a_node(
         operations in proptest::collection::vec(operation(), 0..40),
         noise in proptest::collection::vec(any::<u8>(), 0..40),
     ) {
@@ -295,9 +295,9 @@ proptest! {
     }
 }
 
-/// Ten thousand keys that had values of 1 MiB once would take 10 GiB.
+/// Otherwise 10,000 keys that once had 1 MiB values would pin 10 GiB.
 #[test]
-fn a_key_keeps_nothing_of_the_command_that_wrote_it_first() {
+fn key_does_not_pin_the_command_that_first_wrote_it() {
     let mut store = Store::default();
     ask(&mut store, 1, &Operation::Grant { ttl: 10 });
     let command = Bytes::from(vec![b'a'; 1 << 20]);
@@ -310,7 +310,7 @@ fn a_key_keeps_nothing_of_the_command_that_wrote_it_first() {
         store.carry_out(at, put(at, command.slice(8..)));
         store.carry_out(at + 10, put(at, "short".into()));
     }
-    // The end of the lease is remembered with the keys that it ends.
+    // The lease's expiry records the deleted keys in the history.
     store.history.clear();
     store.end(20, &[1]);
     assert_eq!(store.history.len(), 3);

@@ -1,4 +1,4 @@
-//! Copies of the database: what a snapshot is read from, and restored through.
+//! Copies of the database, from which snapshots are read and through which they are restored.
 
 use bytes::Bytes;
 use rusqlite::Connection;
@@ -48,7 +48,7 @@ pub enum Backup {
 }
 
 impl Backup {
-    /// The file has no name any more: nothing is left of it when the node dies.
+    /// The file is already unlinked, so a crash leaves nothing behind.
     pub fn copy(frozen: &Connection, database: &Path) -> Result<File, String> {
         // Snapshots for a follower and for a backup may overlap, and would share the file name.
         static COPYING: Mutex<()> = Mutex::new(());
@@ -60,7 +60,7 @@ impl Backup {
     }
 }
 
-/// Bytes of a piece.
+/// Size of a chunk in bytes.
 const PIECE: u64 = 256 << 10;
 
 impl Iterator for Backup {
@@ -70,7 +70,7 @@ impl Iterator for Backup {
         if let Self::Frozen(frozen, database) = self {
             *self = Self::copy(frozen, database).map_or_else(Self::Failed, Self::Copied);
         }
-        // A panic here costs the snapshot, not the node: another is taken later.
+        // A panic here fails only this snapshot, not the node. Another is taken later.
         let file = match self {
             Self::Copied(file) => file,
             Self::Failed(error) => panic!("the database cannot be copied: {error}"),

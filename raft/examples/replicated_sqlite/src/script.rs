@@ -1,9 +1,9 @@
 //! Splits a client's text into statements and classifies them.
 //!
-//! The classification depends on the text alone. SQLite's own answer depends on the schema: it
-//! calls `DROP TRIGGER IF EXISTS` read-only while there is no such trigger, and has no answer for a
-//! `SELECT` from a missing table. This module is not a safety boundary: `policy` checks everything
-//! that SQLite compiles, and queries run on a read-only connection.
+//! The classification depends on the text alone. SQLite's own classification depends on the schema:
+//! it calls `DROP TRIGGER IF EXISTS` read-only while there is no such trigger, and cannot classify
+//! a `SELECT` from a missing table. This module is not a safety boundary: `policy` checks
+//! everything that SQLite compiles, and queries run on a read-only connection.
 
 /// The statements of one text. They run in one transaction, so `BEGIN` and `COMMIT` are left out.
 pub struct Script<'a> {

@@ -1,5 +1,5 @@
-//! Crash test: nodes are killed while clients write. Nothing that was acknowledged is lost or there
-//! twice, and all databases are the same in the end.
+//! Crash test: nodes are killed while clients write. No acknowledged write is lost or duplicated,
+//! and all databases are equal at the end.
 #![allow(clippy::unwrap_used)]
 
 use consensus_core::NodeId;
@@ -20,9 +20,9 @@ use tempfile::TempDir;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const KILLS: u64 = 40;
-/// Longer than anything here takes.
+/// Longer than any step of these tests takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of commands between two checkpoints: few, so that nodes die while they take some.
+/// Bytes of commands between checkpoints. Small, so that some kills interrupt a checkpoint.
 const SNAPSHOT_BYTES: &str = "4000";
 
 fn start(dir: &Path) -> (Processes, ClusterDir) {
@@ -42,13 +42,13 @@ fn run(nodes: &Processes, node: NodeId) {
 }
 
 async fn sql(sessions: &SessionPool, text: String) -> Result<String, SessionError> {
-    let answer = sessions.call(text).await?;
-    let text = String::from_utf8_lossy(&answer).into_owned();
+    let response = sessions.call(text).await?;
+    let text = String::from_utf8_lossy(&response).into_owned();
     let rows = text.strip_prefix('+');
     Ok(rows.unwrap_or_else(|| panic!("{text}")).to_owned())
 }
 
-/// Everything that a node's file holds, and the last command that it has.
+/// Returns the contents of a node's database file, and its last applied command.
 fn content(file: &Path) -> rusqlite::Result<(i64, Vec<(i64, String)>)> {
     let database = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     database.busy_timeout(TIMEOUT)?;
@@ -99,7 +99,7 @@ let dir = temp.path().join("cluster");
         .collect();
 
     for kill in 0..KILLS {
-        // Wherever its writers and its snapshot are just then.
+        // Kill the node at an arbitrary point of its writes and snapshots.
         let enough = written.load(SeqCst) + 1 + kill * 7 % 23;
         let waited = timeout(TIMEOUT, async {
             while written.load(SeqCst) < enough {
@@ -175,7 +175,7 @@ let dir = temp.path().join("cluster");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_come_out_and_what_no_two_nodes_would_store_alike_is_refused() {
+async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
     let temp = TempDir::new().unwrap();
 let dir = temp.path().join("cluster");
     let (nodes, _) = start(&dir);
@@ -194,12 +194,13 @@ let dir = temp.path().join("cluster");
         ask("UPDATE people SET born = 1 WHERE name = 'Ada' RETURNING born"),
         Ok("1".into())
     );
-    // What no node can carry out is refused: a panic would end every node, at each start again.
+    // A command that no node can execute is rejected. A panic would crash every node, and again at
+    // each restart.
     let tables = "CREATE TABLE a (x PRIMARY KEY); CREATE TABLE b (x REFERENCES a DEFERRABLE INITIALLY DEFERRED); \
                   CREATE TABLE c (x REFERENCES replica_applied); \
                   CREATE TABLE d (x, at DEFAULT CURRENT_TIMESTAMP, number DEFAULT (random()))";
     assert_eq!(ask(tables), Ok(String::new()));
-    for refused in [
+    for invalid in [
         "INSERT INTO b VALUES (42)",
         "INSERT INTO c VALUES (1)",
         "CREATE UNIQUE INDEX u ON replica_applied (answer)",
@@ -215,13 +216,13 @@ let dir = temp.path().join("cluster");
         "CREATE TEMP TABLE gone (x)",
         "no SQL",
     ] {
-        let refused = ask(refused).expect_err(refused);
-        assert!(!refused.is_empty());
+        let reason = ask(invalid).expect_err(invalid);
+        assert!(!reason.is_empty());
     }
     let endless =
         "WITH RECURSIVE n (x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
-    let refused = ask(endless).expect_err("it has no end");
-    assert!(refused.contains("took longer"), "{refused}");
+    let reason = ask(endless).expect_err("the query is endless");
+    assert!(reason.contains("took longer"), "{reason}");
     assert_eq!(ask("INSERT INTO d VALUES (1, 2, 3)"), Ok(String::new()));
     assert_eq!(ask("SELECT count(*) FROM people"), Ok("2".into()));
 }

@@ -17,7 +17,7 @@ pub fn new() -> Self { Self(TempDir::new().unwrap()) }
         Database::open(&self.0.path().join("sqlite")).unwrap()
     }
 
-    /// The files that are no part of the open database.
+    /// Lists the files that do not belong to the open database.
     fn copies(&self) -> Vec<String> {
         let files = fs::read_dir(self.0.path()).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -57,7 +57,7 @@ fn reject(database: &mut Database, text: &str, expected: &str) {
 }
 
 #[test]
-fn a_full_disk_stops_the_node_and_is_no_refusal() {
+fn full_disk_stops_the_node_instead_of_rejecting_the_command() {
     let directory = Directory::new();
     let mut database = directory.open();
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
@@ -72,9 +72,9 @@ fn a_full_disk_stops_the_node_and_is_no_refusal() {
     assert_eq!(apply(&mut database, insert), Ok(String::new()));
 }
 
-/// What is left of a copy would take the room that the next command needs, at every start.
+/// A leftover copy would use the space that the next command needs, after every restart.
 #[test]
-fn nothing_is_left_of_a_copy_that_failed() {
+fn failed_copy_leaves_no_files() {
     let directory = Directory::new();
     for left in ["sqlite.backup", "sqlite.backup-journal", "sqlite.restored"] {
         fs::write(directory.0.path().join(left), "half").unwrap();
@@ -89,7 +89,7 @@ fn nothing_is_left_of_a_copy_that_failed() {
     assert!(twice.is_err_and(|error| error.to_string().contains("another process")));
     fs::remove_file(copy).unwrap();
 
-    // SQLite copies nothing while the same connection writes.
+    // SQLite cannot copy a database while the same connection is writing.
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
     database
         .writer
@@ -125,20 +125,20 @@ fn nothing_is_left_of_a_copy_that_failed() {
 }
 
 #[test]
-fn a_command_with_too_many_rows_is_refused_whole() {
+fn command_with_too_many_rows_is_rejected_without_effect() {
     let directory = Directory::new();
     let mut database = directory.open();
     let text = "CREATE TABLE t (x); INSERT INTO t VALUES (zeroblob(2000000)) RETURNING x";
-    let refused = apply(&mut database, text).unwrap_err();
-    assert!(refused.contains("ask for fewer"), "{refused}");
+    let reason = apply(&mut database, text).unwrap_err();
+    assert!(reason.contains("ask for fewer"), "{reason}");
     let query = |text: &str| rows(&database.read(Index(1), text.as_bytes()));
     assert_eq!(query("SELECT count(*) FROM sqlite_schema"), Ok("1".into()));
-    let refused = query("SELECT zeroblob(2000000)").unwrap_err();
-    assert!(refused.contains("ask for fewer"), "{refused}");
+    let reason = query("SELECT zeroblob(2000000)").unwrap_err();
+    assert!(reason.contains("ask for fewer"), "{reason}");
 }
 
 #[test]
-fn an_error_that_every_node_has_is_a_refusal() {
+fn deterministic_error_is_a_rejection() {
     let directory = Directory::new();
     let mut database = directory.open();
     let tables = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE c (x); \
@@ -148,7 +148,7 @@ fn an_error_that_every_node_has_is_a_refusal() {
                   INSERT INTO people (name) VALUES ('Ada')";
     assert_eq!(apply(&mut database, tables), Ok(String::new()));
     for (text, why) in [
-        // SQLite has the codes of a damaged and of a full disk for these.
+        // For these, SQLite returns the error codes of a corrupt file and of a full disk.
         (
             "INSERT INTO words (words) VALUES ('integrity-check')",
             "malformed",
@@ -162,7 +162,7 @@ fn an_error_that_every_node_has_is_a_refusal() {
             "INSERT OR IGNORE INTO people VALUES (9223372036854775807, 'Ada'), (NULL, 'Eve')",
             "the last rowid",
         ),
-        // And the code of a database that another connection has locked for this.
+        // For this, it returns the error code of a database locked by another connection.
         (
             "CREATE VIRTUAL TABLE notes USING fts4 (content='notes')",
             "recursively",
@@ -176,8 +176,8 @@ fn an_error_that_every_node_has_is_a_refusal() {
             "the last rowid",
         ),
     ] {
-        let refused = apply(&mut database, text).expect_err(text);
-        assert!(refused.contains(why), "{refused}");
+        let reason = apply(&mut database, text).expect_err(text);
+        assert!(reason.contains(why), "{reason}");
     }
     assert_eq!(
         apply(
@@ -189,13 +189,13 @@ fn an_error_that_every_node_has_is_a_refusal() {
     assert_eq!(database.applied(), Index(9));
 }
 
-/// A row that is ignored uses its rowid up all the same.
+/// An ignored row still consumes its rowid.
 #[test]
-fn a_table_without_a_rowid_left_refuses_rows_until_its_counter_is_deleted() {
+fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
     let directory = Directory::new();
     let mut database = directory.open();
     let bob = "INSERT INTO people (name) VALUES ('Bob')";
-    for (text, refused) in [
+    for (text, must_fail) in [
         (
             "CREATE TABLE people (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE); \
              INSERT INTO people (name) VALUES ('Ada')",
@@ -210,15 +210,15 @@ fn a_table_without_a_rowid_left_refuses_rows_until_its_counter_is_deleted() {
         (bob, false),
     ] {
         match apply(&mut database, text) {
-            Ok(_) => assert!(!refused, "{text}"),
-            Err(why) => assert!(refused && why.contains("sqlite_sequence"), "{text}: {why}"),
+            Ok(_) => assert!(!must_fail, "{text}"),
+            Err(why) => assert!(must_fail && why.contains("sqlite_sequence"), "{text}: {why}"),
         }
     }
     let people = database.read(Index(5), b"SELECT id, name FROM people ORDER BY id");
     assert_eq!(rows(&people), Ok("1\tAda\n2\tBob".into()));
 }
 
-/// Each node is asked this about each call, on a thread with a stack of this size.
+/// Every node classifies every call, on a thread with a stack of this size.
 #[test]
 fn a_text_with_many_statements_fits_on_the_stack() {
     let directory = Directory::new();
@@ -240,7 +240,7 @@ fn a_text_with_many_statements_fits_on_the_stack() {
 
 /// Full-text tables prepare a PRAGMA of their own when a connection first uses them.
 #[test]
-fn a_node_that_was_started_again_answers_as_the_others_do() {
+fn restarted_node_responds_like_the_others() {
     let directories = [Directory::new(), Directory::new()];
     let mut nodes = directories.each_ref().map(Directory::open);
     let first = "CREATE TABLE notes (text); CREATE VIRTUAL TABLE words USING fts5 (text); \
@@ -256,16 +256,16 @@ fn a_node_that_was_started_again_answers_as_the_others_do() {
         assert_eq!(apply(&mut node, second), Ok(String::new()));
         let found = node.read(Index(2), b"SELECT text FROM words WHERE words MATCH 'word'");
         assert_eq!(rows(&found), Ok("first word\nsecond word".into()));
-        // A client's own would differ from node to node.
+        // If a client ran this pragma, its result would differ between nodes.
         for text in [
             "DELETE FROM notes; PRAGMA main.data_version",
             "INSERT INTO notes SELECT data_version FROM pragma_data_version",
             "INSERT INTO notes SELECT 1 FROM Pragma_Data_Version",
         ] {
-            let refused = apply(&mut node, text).expect_err(text);
+            let reason = apply(&mut node, text).expect_err(text);
             assert!(
-                refused.to_lowercase().contains("data_version") && refused.contains("replica"),
-                "{refused}"
+                reason.to_lowercase().contains("data_version") && reason.contains("replica"),
+                "{reason}"
             );
         }
     }
