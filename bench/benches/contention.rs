@@ -1,4 +1,4 @@
-//! Contention: duelling Paxos proposers, locks that many transactions want, split votes.
+//! Contention: duelling Paxos proposers, contended locks and split votes.
 
 mod launcher;
 

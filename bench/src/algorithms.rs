@@ -17,8 +17,8 @@ pub trait Visitor {
     fn visit<A: Runnable, L: Load<A>>(&mut self);
 }
 
-/// Algorithms that commands know by name. [`Shipped`] are those of this repository. A program with an
-/// algorithm of its own lists it, beside them or alone:
+/// The algorithms that commands can select by name. [`Shipped`] lists those of this repository. A
+/// program can list its own algorithm, with or without them:
 ///
 /// ```
 /// use bench::{algorithms::{Registry, Shipped, Visitor}, harness::LogLoad};
@@ -34,10 +34,10 @@ pub trait Visitor {
 /// assert!(WithMine::names().contains(&"raft"));
 /// ```
 pub trait Registry: 'static {
-    /// Visits all of them, in the order in which they are shown. The order is always the same.
+    /// Visits every algorithm, always in display order.
     fn each(visitor: &mut impl Visitor);
 
-    /// Their names.
+    /// Returns the names of all algorithms.
     #[must_use]
     fn names() -> Vec<&'static str> {
         registry::names_of(|names| Self::each(&mut WithoutLoad(names)))
@@ -71,10 +71,10 @@ impl Registry for Shipped {
 
 macro_rules! algorithms {
     ($($algorithm:ty, $load:ty;)+) => {
-        /// Their names, in the order in which they are shown.
+        /// The names of the shipped algorithms, in display order.
         pub const NAMES: &[&str] = &[$(<$algorithm as Algorithm>::NAME),+];
 
-        /// Visits all of them, in the order of [`NAMES`].
+        /// Visits every shipped algorithm, in the order of [`NAMES`].
         pub fn each(visitor: &mut impl Visitor) {
             $(visitor.visit::<$algorithm, $load>();)+
         }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_stands_where_it_can() {
+    fn coordinator_placement_is_validated() {
         struct Count(usize);
         impl PlacedVisitor for Count {
             fn visit<A: Runnable>(&mut self, options: A::Options) {
@@ -179,7 +179,7 @@ mod tests {
 
     /// Otherwise plain two-phase commit would be started instead.
     #[test]
-    fn shards_have_no_coordinator_elsewhere() {
+    fn shards_reject_a_separate_coordinator() {
         struct Names(Vec<&'static str>);
         impl PlacedVisitor for Names {
             fn visit<A: Runnable>(&mut self, _: A::Options) {

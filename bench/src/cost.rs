@@ -12,7 +12,7 @@ use consensus_core::{Algorithm, runtime::Runnable, sim::Counts};
 use std::{fmt::Write as _, time::Duration};
 use twophase::TwoPhase;
 
-/// The sizes of clusters that are shown.
+/// The cluster sizes in the cost sheet.
 pub const NODES: [u16; 3] = [3, 5, 7];
 /// A sync time too short to reorder any events. Its contribution to the latency reveals the number
 /// of sequential writes.
@@ -30,7 +30,7 @@ pub struct Cost {
     /// Messages until all nodes know the outcome and no work is left. Messages that a node sends to itself
     /// are free.
     pub messages: u64,
-    /// Their bytes, without what a transport adds.
+    /// Total size of those messages, without transport overhead.
     pub bytes: u64,
     /// Forced writes at all nodes.
     pub writes: u64,
@@ -69,8 +69,8 @@ pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<
     Ok(Cost::of(latency.unwrap_or_default(), counts))
 }
 
-/// The cost of one commit of the algorithm that `R` calls `name`, with its default options; none when there
-/// is no such algorithm.
+/// The cost of one commit of the algorithm named `name` in `R`, with its default options. Returns
+/// `None` if there is no such algorithm.
 ///
 /// # Errors
 /// As [`of`].
@@ -86,14 +86,14 @@ pub fn named<R: Registry>(name: &str, nodes: u16) -> Result<Option<Cost>, String
     one.1
 }
 
-/// A line of the sheet: an algorithm with its default options in a cluster of one size.
+/// A row of the cost sheet: one algorithm with its default options, at one cluster size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// Its name.
+    /// The algorithm's name.
     pub algorithm: &'static str,
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u16,
-    /// What a commit costs.
+    /// The cost of one commit.
     pub cost: Cost,
     /// How many nodes may fail permanently while commits continue: [`crashes::survived`].
     pub survived: u16,
@@ -131,8 +131,8 @@ fn row<A: Algorithm, L: Load<A>>(nodes: u16) -> Result<Row, String> {
     })
 }
 
-/// The sheet as a Markdown table, one line for each algorithm, and one for two-phase commit over [`shards`]: figures for 3, 5 and 7
-/// nodes.
+/// Renders the sheet as a Markdown table with figures for 3, 5 and 7 nodes. It has one row per
+/// algorithm, and one for two-phase commit over [`shards`].
 ///
 /// # Errors
 /// As [`of`].

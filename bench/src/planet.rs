@@ -17,7 +17,7 @@ const ROUND_TRIPS_MS: [[u64; 5]; 5] = [
 /// The round trip between two of [`SITES`], by their positions in it.
 ///
 /// # Panics
-/// When there is no such place.
+/// If an index is out of range.
 #[must_use]
 pub const fn round_trip(a: usize, b: usize) -> Duration {
     Duration::from_millis(ROUND_TRIPS_MS[a][b])
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_back_is_as_long() {
+    fn round_trips_are_symmetric() {
         for a in 0..SITES.len() {
             for b in 0..SITES.len() {
                 assert_eq!(round_trip(a, b), round_trip(b, a));

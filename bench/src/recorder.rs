@@ -14,7 +14,7 @@ use crate::report::json::{Latency, TimelinePoint};
 use histogram::Times;
 use std::time::Duration;
 
-/// Which part of a run is measured.
+/// The measurement window of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
     /// The unmeasured time at the start of the run.
@@ -42,7 +42,7 @@ impl Window {
     }
 }
 
-/// Whether an operation may change anything.
+/// Whether an operation reads or writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Read-only.
@@ -51,7 +51,7 @@ pub enum Kind {
     Write,
 }
 
-/// What a client knows of the operation's result.
+/// The result of an operation, as known to the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// Executed.
@@ -69,16 +69,16 @@ pub enum Outcome {
 /// One operation from its intended start to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sample {
-    /// When it was meant to start: in an open loop the scheduled moment, in a closed one the moment
-    /// at which the client was free.
+    /// The intended start: the scheduled time in an open loop, or the time at which the client
+    /// became idle in a closed loop.
     pub intended: Duration,
-    /// When it was really sent.
+    /// The time at which it was actually sent.
     pub started: Duration,
     /// When the response arrived, or the client gave up.
     pub ended: Duration,
-    /// Whether it may change anything.
+    /// Whether the operation reads or writes.
     pub kind: Kind,
-    /// What the client knows of the result.
+    /// The result, as known to the client.
     pub outcome: Outcome,
 }
 
@@ -90,7 +90,7 @@ pub struct Recorder {
     service: Times,
     reads: Times,
     writes: Times,
-    /// In an open loop: how late the clients themselves were.
+    /// In an open loop, the delay caused by the clients themselves.
     late: Times,
     seconds: Vec<Second>,
     counts: Counts,
@@ -113,9 +113,9 @@ struct Second {
 /// Number of operations by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Begun, in the whole run.
+    /// Operations started in the whole run.
     pub issued: u64,
-    /// Ended in any way, in the whole run.
+    /// Operations that ended with any outcome, in the whole run.
     pub answered: u64,
     /// Executed.
     pub done: u64,
@@ -154,13 +154,14 @@ impl Counts {
 /// The figures of a run.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Measured {
-    /// Of the operations whose intended start lay within the measured time.
+    /// Counts of the operations whose intended start is within the measurement window.
     pub counts: Counts,
-    /// Begun and never ended, in the whole run. More than zero is a bug in the program that ran the load.
+    /// Operations that started but never ended, in the whole run. A nonzero value is a bug in the
+    /// load generator.
     pub lost: u64,
-    /// Done within the measured time, per second.
+    /// Successful operations per second within the window.
     pub throughput_ops: f64,
-    /// Ended in any way within the measured time, per second.
+    /// Operations per second that ended with any outcome within the window.
     pub completions_ops: f64,
     /// Response time of completed operations, and of those that timed out or have an unknown
     /// outcome. The latter count as at least the timeout.
@@ -173,21 +174,21 @@ pub struct Measured {
     pub writes: Option<Latency>,
     /// Response time in microseconds: HdrHistogram V2, deflated, in base64.
     pub histogram: String,
-    /// How much later than intended an operation was sent although its client was free. Only the clients
-    /// cause this. None in a closed loop.
+    /// The delay between the intended start and sending, while the client was idle. Only the
+    /// clients cause this delay. `None` in a closed loop.
     pub late: Option<Latency>,
     /// One point per measured second, by the second in which operations ended.
     pub timeline: Vec<TimelinePoint>,
     /// Mean number of operations in flight, as the issuing side counted them.
     pub in_flight: f64,
-    /// The completion rate times the mean response time, from the recorded operations. Of an operation that
-    /// straddles an edge of the measured time, the part within counts. By Little's law it equals
-    /// [`in_flight`](Self::in_flight).
+    /// The completion rate times the mean response time, from the recorded operations. An operation
+    /// that straddles an edge of the window counts only with the part inside. By Little's law this
+    /// equals [`in_flight`](Self::in_flight).
     pub rate_times_latency: f64,
 }
 
 impl Recorder {
-    /// An empty record.
+    /// Creates an empty recorder.
     #[must_use]
     pub fn new(window: Window) -> Self {
         let seconds = window.measured.as_nanos().div_ceil(1_000_000_000) as usize;
@@ -212,14 +213,14 @@ impl Recorder {
         }
     }
 
-    /// What is measured.
+    /// Returns the measurement window.
     #[must_use]
     pub const fn window(&self) -> &Window {
         &self.window
     }
 
-    /// An operation that was meant to start at `intended` begins. One [`record`](Self::record) must follow,
-    /// in this recorder or in another that is merged with it.
+    /// Records the start of an operation scheduled for `intended`. Exactly one
+    /// [`record`](Self::record) must follow, in this recorder or in one that is merged with it.
     pub fn issue(&mut self, intended: Duration) {
         self.counts.issued += 1;
         // Count it as in flight until the end of the window; `record` subtracts the rest.
@@ -227,14 +228,14 @@ impl Recorder {
         self.in_flight_ns += remaining.as_nanos() as i128;
     }
 
-    /// A client was free at the moment `intended`, and sent its operation later by `by`.
+    /// Records that a client was idle at `intended`, but sent its operation `by` later.
     pub fn late(&mut self, intended: Duration, by: Duration) {
         if self.window.contains(intended) {
             self.late.record(by);
         }
     }
 
-    /// An operation has ended, or was given up.
+    /// Records an operation that completed or was abandoned.
     pub fn record(&mut self, sample: &Sample) {
         let (begin, end) = (
             self.window.clamp(sample.intended),
@@ -295,10 +296,10 @@ impl Recorder {
         (response, service)
     }
 
-    /// Adds what another worker recorded in the same run.
+    /// Merges another worker's recorder of the same run into this one.
     ///
     /// # Panics
-    /// When the other one measured a different window.
+    /// If `other` has a different window.
     pub fn merge(&mut self, other: &Self) {
         assert_eq!(self.window, other.window, "recorders of different runs");
         self.response.merge(&other.response);

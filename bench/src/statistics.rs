@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sample_claims_no_certainty() {
+    fn single_sample_has_no_interval() {
         let estimate = estimate(&[5.0], 0.95, 1).unwrap();
         assert_eq!(
             estimate,
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_cover_the_truth_about_as_often_as_they_claim() {
+    fn intervals_achieve_about_their_nominal_coverage() {
         // Skewed on purpose; the true median is 1.
         let noise = LogNormal::new(0.0, 0.5).unwrap();
         let mut rng = Pcg64::new(3, 3);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mean_shows_what_a_median_hides() {
+    fn mean_reveals_a_difference_that_the_median_hides() {
         let base = [100.0; 10];
         let mut stalled = base;
         stalled[..4].fill(0.0);

@@ -9,18 +9,18 @@ use crate::{
     report::json::{CheckReport, Verdict},
 };
 
-/// Little's law may be off by this share.
+/// Relative tolerance for Little's law.
 const LITTLE: f64 = 0.05;
-/// An open loop must reach its rate within this share.
+/// Relative tolerance for the rate of an open loop.
 const RATE: f64 = 0.02;
 /// The fraction of its operations that an open loop may give up.
 const GIVEN_UP: f64 = 0.02;
-/// Clients may cause this share of the 99th percentile that is reported for the system.
+/// The maximum share of the reported 99th percentile that the clients may cause.
 const STARVED: f64 = 0.5;
 /// A smaller lateness, in microseconds, is an ordinary time slice of the scheduler.
 const STARVED_US: u64 = 1_000;
 
-/// What is known of a run besides its latencies.
+/// The facts about a run that determine its validity.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Evidence {
     /// Mean number of operations in flight, as the issuing side counts them. In a closed loop it is
@@ -30,10 +30,10 @@ pub struct Evidence {
     pub rate_times_latency: f64,
     /// Intended and completed operations per second of an open loop.
     pub rate: Option<(f64, f64)>,
-    /// Issued, and neither answered nor given up.
+    /// Operations that were issued, but neither completed nor abandoned.
     pub lost: u64,
-    /// 99th percentiles, microseconds: how late free clients sent, and the response time. None for a closed
-    /// loop.
+    /// The 99th percentiles of the idle clients' sending delay and of the response time, in
+    /// microseconds. `None` for a closed loop.
     pub late: Option<(u64, u64)>,
     /// Busy processes and the cores they shared.
     pub load: Option<(u32, u32)>,
@@ -158,7 +158,7 @@ fn lost(evidence: &Evidence) -> Option<String> {
     })
 }
 
-/// The reported latency is then in large part that of the clients.
+/// Detects starved clients, whose own delay makes up much of the reported latency.
 fn starved(evidence: &Evidence) -> Option<String> {
     let (late, response) = evidence.late?;
     let starved = late > STARVED_US && late as f64 > STARVED * response as f64;
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_honest_run_is_valid_without_a_word() {
+    fn sound_run_is_valid_without_warnings() {
         assert_eq!(
             judge(&honest()),
             Verdict {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_against_little_s_law_is_invalid() {
+    fn run_that_violates_littles_law_is_invalid() {
         for forged in [60.0, 68.0, 0.0, f64::NAN] {
             let run = Evidence {
                 rate_times_latency: forged,

@@ -84,7 +84,7 @@ impl Workload {
         Ok(())
     }
 
-    /// The operations of one client, without end.
+    /// Returns the endless sequence of one client's operations.
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
@@ -116,8 +116,8 @@ pub struct Operations {
 }
 
 impl Operations {
-    /// A write to the key of this number. The value is like any other of this client: of the workload's size,
-    /// and written only once. For keys that must exist before they are read.
+    /// Returns a write to the given key, for keys that must exist before they are read. Like every
+    /// value of this client, the value is unique and has the workload's size.
     pub fn put(&mut self, key: u64) -> Operation {
         self.write(kv::key(key))
     }
@@ -171,7 +171,8 @@ enum Gap {
 }
 
 impl Schedule {
-    /// The share of `worker`, one of `workers`, in `rate` operations per second.
+    /// Creates the schedule of `worker`, one of `workers` that together send `rate` operations per
+    /// second.
     ///
     /// # Errors
     /// When the rate is not a positive number.
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_replays_and_clients_differ() {
+    fn same_seed_gives_the_same_operations_and_clients_differ() {
         assert_eq!(values(1), values(1));
         assert_ne!(values(1), values(2));
     }

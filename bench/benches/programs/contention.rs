@@ -1,4 +1,4 @@
-//! Contention: duelling Paxos proposers, locks that many transactions want, split votes.
+//! Contention: duelling Paxos proposers, contended locks and split votes.
 
 use crate::settings;
 use bench::harness::{
@@ -10,11 +10,11 @@ use consensus_core::service::locks::LockPolicy;
 use criterion::{BenchmarkId, Criterion, SamplingMode, criterion_group};
 use std::{ops::RangeInclusive, time::Duration};
 
-/// Delays after which a duel counts as undecided.
+/// Number of message delays after which a duel counts as undecided.
 const CUTOFF: u64 = 2_000;
 
-/// `livelock/<policy>/p<P>`: virtual time until P duelling proposers decide. A duel that is undecided at the
-/// cut-off counts as that long, and the share of such duels is printed.
+/// `livelock/<policy>/p<P>`: virtual time until P duelling proposers decide. An undecided duel
+/// counts as lasting until the cutoff, and the share of such duels is printed.
 fn livelock(c: &mut Criterion<settings::VirtualTime>) {
     println!(
         "livelock: {DUEL_NODES} nodes, all acceptors; delay {DELAY:?} ± 10 %; starts over 4 delays; \
@@ -79,11 +79,12 @@ type Group<'a> = criterion::BenchmarkGroup<'a, settings::VirtualTime>;
 fn contended<A: Locking>(group: &mut Group<'_>, name: &str, policy: LockPolicy, theta: f64) {
     let (mut all, mut samples) = (None::<Goodput>, 0);
     group.bench_function(BenchmarkId::new(format!("theta{theta}"), A::NAME), |b| {
-        // This runs once for each sample: with the same seed all would be equal, and the interval empty.
+        // This runs once per sample. With a fixed seed, all samples would be equal and the
+        // confidence interval empty.
         samples += 1;
         let cluster = Contended::<A>::new(policy, theta, samples);
         let mut cluster = cluster.expect("the options fit");
-        // Criterion times what follows, and chooses the length of a sample by it.
+        // Criterion uses the real time of this closure to choose the length of a sample.
         b.iter_custom(|commits| {
             let goodput = cluster.commit(commits).expect("nothing fails");
             all = Some(all.map_or(goodput, |all| all.and(goodput)));
@@ -114,9 +115,9 @@ const TIMEOUTS: [(u64, u64); 10] = [
     (12, 24),
 ];
 
-/// `split_vote/<policy>`: virtual time from the death of a Raft leader until every survivor knows the next
-/// one, by the range of the election timeouts. A cluster without a leader at the cut-off counts as that long,
-/// and the share of such clusters is printed.
+/// `split_vote/<policy>`: virtual time from the crash of a Raft leader until every survivor knows
+/// the new leader, for each range of election timeouts. An unfinished election counts as lasting
+/// until the cutoff, and the share of such elections is printed.
 fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
     let mut group = c.benchmark_group("split_vote");
     group.sampling_mode(SamplingMode::Flat);

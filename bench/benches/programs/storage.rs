@@ -86,7 +86,7 @@ impl<D: Disk> Log<D> {
         while self.durable + behind < self.next - 1 {
             self.durable = self.told.recv().unwrap().0;
         }
-        // As a node does that takes snapshots: bounds the space on disk.
+        // Release old records, as a node does after a snapshot, to bound disk usage.
         if self.next - self.released > 500_000 {
             self.released = self.next;
             self.disk.release(GroupId(0), Lsn(self.next - 1));
@@ -106,8 +106,8 @@ fn appends(c: &mut Criterion) {
             elements: batch,
             bytes: batch * PAYLOAD.len() as u64,
         });
-        // Criterion calls a function once for each sample. The log is set up once for all of them; otherwise
-        // the first write to it would be most of what is measured.
+        // Criterion calls the closure once per sample. Set up the log only once, or its first write
+        // would dominate the measurement.
         if batch < 4096 {
             let (sender, told) = channel();
             let mut log = Log::new(MemoryDisk::new(Told(sender)), told);

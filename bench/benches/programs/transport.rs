@@ -1,9 +1,11 @@
-//! Transport baseline for every figure of real nodes: the cost of two endpoints with mutual TLS, on loopback.
+//! The transport baseline for all measurements of real nodes: the cost of two endpoints with mutual
+//! TLS, on loopback.
 //!
-//! | line | one iteration |
+//! | benchmark | one iteration |
 //! |---|---|
 //! | `raw/echo` | 64 bytes to a bare UDP socket on another thread, and back |
-//! | `quic/echo` | the same as a client's call: encrypted, framed, acknowledged, answered by a gateway |
+//! | `quic/echo` | the same as a client call: encrypted, framed, acknowledged, served by a gateway
+//! |
 //! | `quic/stream_throughput` | 16 MiB of messages to a peer, in batches of 64 KiB |
 
 use crate::settings;
@@ -53,7 +55,7 @@ codec! {
     }
 }
 
-/// Counts what arrives.
+/// Counts the messages that arrive.
 #[derive(Clone, Default)]
 struct Counting {
     arrived: Arc<AtomicU64>,
@@ -102,7 +104,7 @@ fn endpoint(ca: &ClusterCa, node: NodeId) -> Endpoint {
     .expect("a free port")
 }
 
-/// The endpoint that accepts the connection runs on `there`, everything else on the caller's runtime.
+/// The accepting endpoint runs on `there`; everything else runs on the caller's runtime.
 async fn pair(there: &Runtime) -> Pair {
     let ca = ClusterCa::generate(CLUSTER).expect("randomness");
     let dialled = {
@@ -162,14 +164,15 @@ impl Pair {
                 self.peers.send(NodeId(2), Message::Entry { payload });
                 self.peers.flush();
             }
-            // The queue is as large as one iteration: no message may be dropped, or this would never end.
+            // The queue holds a whole iteration, because a dropped message would make this wait
+            // forever.
             self.arrived.progress.notified().await;
         }
         begun.elapsed()
     }
 }
 
-/// Two bare sockets; the second returns what it receives.
+/// Two plain UDP sockets, the second of which echoes.
 async fn bare(there: &Runtime) -> UdpSocket {
     let local: SocketAddr = ([127, 0, 0, 1], 0).into();
     let echo = {
@@ -201,7 +204,8 @@ async fn bare_echo(socket: &UdpSocket, rounds: u64) -> Duration {
     begun.elapsed()
 }
 
-/// One thread, as a node has one for its network. It also runs while no caller waits for it.
+/// A runtime with one worker thread, like a node's network runtime. It keeps running while no
+/// caller blocks on it.
 fn thread() -> Runtime {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build();

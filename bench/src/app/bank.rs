@@ -14,7 +14,7 @@ use consensus_core::{
 #[must_use]
 pub fn transfer(nodes: u16, account: u64, age: u64, note: Bytes) -> Operation {
     let taken = i64::from(nodes) - 1;
-    // A single node has nobody to pay, but must still write.
+    // A single node has no payee, but must still write.
     let first = Update {
         node: NodeId(1),
         account,

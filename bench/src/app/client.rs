@@ -1,5 +1,5 @@
-//! A client that writes only to keys or accounts of its own, for every contract. Clients never conflict, so
-//! that the system is measured and not contention.
+//! A client for every contract that writes only to its own keys or accounts. Clients never
+//! conflict, so the measurement excludes contention.
 
 use super::{bank, kv};
 use crate::recorder::Outcome;
@@ -41,7 +41,7 @@ impl Client {
         }
     }
 
-    /// The client id that it sends.
+    /// The client ID that it sends.
     #[must_use]
     pub fn id(&self) -> ClientId {
         ClientId(u128::from(self.number) + 1)

@@ -7,7 +7,7 @@ use consensus_core::{
     service::{Answer, Refusal},
 };
 
-/// The key of this number: eight bytes, so that every key costs the same.
+/// Encodes a number as a key of eight bytes, so that every key costs the same.
 #[must_use]
 pub fn key(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_knows_is_told_apart_from_certainly_not() {
+    fn unknown_outcome_is_distinct_from_definite_failure() {
         assert_eq!(outcome(&Answer::Unknown), Outcome::Unknown);
         assert_eq!(
             outcome(&Answer::Refused(Refusal::SessionExpired)),
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_survives_the_wire() {
+    fn result_round_trips_through_its_encoding() {
         let written = kv::Outcome::Written {
             position: 7,
             version: consensus_core::contract::register::Version(3),

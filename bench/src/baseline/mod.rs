@@ -1,11 +1,11 @@
-//! Baselines for comparison with every algorithm: the same client load on the same transport, with less
-//! behind it. The difference is the cost of the algorithm.
+//! Baselines for comparison with every algorithm: the same client load on the same transport,
+//! without replication. The difference is the cost of the algorithm.
 //!
 //! | baseline | behind the transport |
 //! |---|---|
-//! | `echo` | nothing: the body comes back |
+//! | `echo` | nothing: the request body is returned |
 //! | `unreplicated` | the key-value store of the replicated log, on one node, in memory |
-//! | `unreplicated-sync` | the same, answered once the command is on disk |
+//! | `unreplicated-sync` | the same, responding once the command is durable |
 
 mod unreplicated;
 
@@ -39,7 +39,7 @@ pub enum BaselineError {
 }
 
 impl Baseline {
-    /// All of them, from the least to the most behind the transport.
+    /// All baselines, from the cheapest to the most expensive.
     pub const ALL: [Self; 3] = [Self::Echo, Self::Unreplicated, Self::UnreplicatedSync];
 
     /// Its name on the command line and in reports.
@@ -67,11 +67,11 @@ impl Baseline {
     }
 }
 
-/// The gateway that serves clients. Only a baseline with a log uses `directory`, which must be empty or missing.
-/// Nothing in it is ever read again.
+/// Returns the gateway that serves clients. Only a baseline with a log uses `directory`, which must
+/// be empty or missing. The log is never read back.
 ///
 /// # Errors
-/// When the log cannot be made.
+/// If the log cannot be created.
 pub fn gateway(baseline: Baseline, directory: &Path) -> Result<Floor, BaselineError> {
     Ok(Floor(match baseline {
         Baseline::Echo => Behind::Nothing,
@@ -120,7 +120,7 @@ enum Behind {
 }
 
 impl Floor {
-    /// How often its disk has synced; zero without a disk.
+    /// Returns the number of disk syncs, or zero without a disk.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         match &self.0 {

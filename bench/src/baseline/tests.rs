@@ -16,7 +16,7 @@ fn put(value: &'static [u8]) -> Operation {
 }
 
 #[tokio::test]
-async fn every_store_gives_back_what_was_written() {
+async fn every_store_returns_the_written_value() {
     for baseline in [Baseline::Unreplicated, Baseline::UnreplicatedSync] {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join(baseline.name());
@@ -44,7 +44,7 @@ async fn every_store_gives_back_what_was_written() {
 }
 
 #[tokio::test]
-async fn answers_of_the_durable_store_are_on_disk() {
+async fn durable_store_responds_only_after_a_sync() {
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path().join("disk");
     let floor = gateway(Baseline::UnreplicatedSync, &directory).unwrap();

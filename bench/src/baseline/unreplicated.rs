@@ -87,7 +87,8 @@ impl Store {
         let (result, durable) = {
             let mut state = lock(&self.state);
             let result = state.execute(body);
-            // A read waits for the disk too: it must not return what a crash could still undo.
+            // A read also waits for the disk: it must not return a value that a crash could still
+            // undo.
             let durable = state
                 .log
                 .is_some()

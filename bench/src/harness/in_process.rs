@@ -37,7 +37,7 @@ pub enum InProcessError {
     Node(#[from] NodeError),
 }
 
-/// Where nodes and clients run.
+/// The threads on which nodes and clients run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Threads {
@@ -62,8 +62,8 @@ impl<A: Runnable> InProcess<A> {
     /// run on the caller's thread, the other nodes on a second one. If the protocol has a leader, it is the
     /// first node.
     ///
-    /// With a single client everything runs on the caller's thread: its steps follow one another, and waking
-    /// another core costs more than everything else that a command needs.
+    /// With a single client, everything runs on the caller's thread: the steps are sequential, and
+    /// waking another core costs more than the rest of a command.
     ///
     /// # Errors
     /// If the threads cannot be started, or the options are invalid.

@@ -11,7 +11,7 @@ use consensus_core::{
 /// Bytes per command.
 const PAYLOAD: usize = 64;
 
-/// An application that proposes commands, and counts what is decided at every node.
+/// An application that proposes commands and counts the decisions at every node.
 pub trait Load<P: Protocol> {
     /// The application of a cluster of nodes 1 to `nodes`.
     fn new(nodes: u16) -> Self;

@@ -253,7 +253,7 @@ mod tests {
     const ENTRIES: u64 = SUFFIX * PAYLOAD as u64;
 
     #[test]
-    fn raft_elects_whoever_has_everything_and_moves_no_entry() {
+    fn raft_elects_an_up_to_date_node_and_transfers_no_entry() {
         let [none, many] = [0, SUFFIX].map(|suffix| raft(suffix, true).unwrap());
         let (none, many) = (none.elected.unwrap(), many.elected.unwrap());
         assert_eq!((many.delays, many.messages), (2, 7));

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_change_of_a_timer_counts_however_many_there_were() {
+    fn last_change_of_a_timer_wins() {
         for rounds in [1, UNREAD as u64] {
             let mut timers = PendingTimers::seeded(1);
             for i in 1..=rounds {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// One operation to send.
 pub struct Question {
-    /// Whether it may change anything.
+    /// Whether the operation reads or writes.
     pub kind: Kind,
     /// Its encoded body.
     pub body: Bytes,
@@ -31,7 +31,7 @@ pub struct Question {
 pub struct LoadClient {
     /// Its index among the clients.
     pub number: u32,
-    /// The client id that it sends.
+    /// The client ID that it sends.
     pub id: ClientId,
     /// Overrides the timeout of the measured clients.
     pub timeout: Option<Duration>,
@@ -50,7 +50,7 @@ pub struct LoadClient {
 }
 
 impl LoadClient {
-    /// A client with an id that no node knows yet.
+    /// Creates a client with a new ID.
     ///
     /// # Errors
     /// When the workload is invalid.

@@ -132,7 +132,7 @@ impl Groups {
         self.shards
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub fn nodes(&self) -> u16 {
         self.routers[0].nodes()
     }
@@ -146,7 +146,7 @@ impl Groups {
             .for_each(|router| router.grow(nodes));
     }
 
-    /// The node to which clients of a group send.
+    /// Returns the router that selects a node for the group's clients.
     pub fn router(&self, group: usize) -> &Router {
         &self.routers[group]
     }
@@ -197,12 +197,12 @@ mod tests {
     use crate::app::kv::key;
 
     #[test]
-    fn keys_are_spread_over_all_groups_always_in_the_same_way() {
+    fn keys_are_spread_deterministically_over_all_groups() {
         let groups = Groups::new(48, 3);
         let of = |number| groups.of(0, Some(&Operation::Get { key: key(number) }));
         let mut keys = [0; 48];
         (0..10_000).for_each(|number| keys[of(number)] += 1);
-        // 208 are expected in each; six standard deviations are 86.
+        // The expected count per group is 208, and six standard deviations are 86.
         let all_have_some = keys.iter().all(|keys| (122..295).contains(keys));
         assert!(all_have_some, "{keys:?}");
         // Stored data is found only if this mapping never changes.

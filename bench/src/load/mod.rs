@@ -51,7 +51,7 @@ pub struct Load<C> {
     pub contract: Contract,
     /// The operations.
     pub workload: Workload,
-    /// How many clients.
+    /// The number of clients.
     pub clients: u32,
     /// Operations per second of an open loop.
     pub rate: Option<f64>,
@@ -61,11 +61,11 @@ pub struct Load<C> {
     pub slack: Duration,
     /// Sends calls to the nodes.
     pub caller: C,
-    /// The groups that the nodes have, and the node to which clients of each send.
+    /// The groups, and the node that each group's clients currently call.
     pub groups: Groups,
     /// Results of the operations.
     pub records: RecordShards,
-    /// When service came back after faults.
+    /// Tracks when service resumed after each fault.
     pub outages: Arc<Outages>,
     /// The reasons for which nodes rejected operations.
     pub refusals: Refusals,

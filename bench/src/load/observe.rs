@@ -18,8 +18,8 @@ use std::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-/// A client number that neither the load nor the preload uses. It is part of what makes a
-/// transaction unique.
+/// A client number that neither the load nor the preload uses, which keeps the observer's
+/// transactions unique.
 const OBSERVER: u32 = u32::MAX - 10_000;
 const READERS: u32 = 32;
 /// Pause between reads during the run: short enough to observe transactions at every stage, long
@@ -40,7 +40,7 @@ pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
     }
 }
 
-/// What all readers share.
+/// State shared by all readers.
 struct Reading {
     changed: Vec<u64>,
     next: AtomicUsize,

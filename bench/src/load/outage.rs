@@ -17,8 +17,9 @@ const NO_BREAK: Duration = Duration::from_millis(10);
 /// interrupt service at any later time. Its outage is the longest period in which a group completed
 /// nothing although it had requests.
 ///
-/// An outage is what the measured clients experience. A probe at a surviving node may succeed while
-/// all of them still wait for a dead node; the outage then lasts until one of them is served.
+/// Outages are measured as the clients experience them. A probe at a surviving node may succeed
+/// while all measured clients still wait for a dead node; the outage then lasts until one of them
+/// is served.
 pub struct Outages {
     faults: usize,
     outages: Mutex<Vec<Outage>>,
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_began_after_a_fault_ends_its_outage() {
+    fn only_an_operation_started_after_a_fault_ends_its_outage() {
         let outages = Outages::new(2, 1);
         outages.done(0, ms(1), ms(2));
         outages.struck(0, ms(10));
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_in_which_nobody_asked_is_no_outage() {
+    fn period_without_requests_is_not_an_outage() {
         let outages = Outages::new(1, 1);
         outages.begins(0, ms(10));
         outages.struck(0, ms(11));

@@ -1,5 +1,5 @@
-//! Preloads keys for runs with reads: every key is written once, with a value of the run's size. This is not
-//! measured and not part of any figure, but the checker has the writes.
+//! Preloads keys for runs with reads: every key is written once, with a value of the run's size.
+//! These writes are not measured, but are part of the checked history.
 
 use super::{Load, attempt::Caller, client::LoadClient};
 use crate::recorder::Outcome;
@@ -82,8 +82,7 @@ pub async fn fill<C: Caller>(
     let (next, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
     for number in 0..clients {
-        // Use client numbers that no measured client has. They are part of what makes a value
-        // unique.
+        // Use client numbers that no measured client has, so that values stay unique.
         let mut client = load.client(u32::MAX - 2 - number)?;
         client.timeout = Some(WRITE_TIMEOUT);
         let (load, next) = (Arc::clone(load), Arc::clone(&next));

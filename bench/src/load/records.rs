@@ -1,4 +1,4 @@
-//! Records of the clients: figures of every operation, and the history for the checker.
+//! Client records: the measurements of every operation, and the history for the checker.
 
 use super::{
     client::Question,
@@ -21,15 +21,15 @@ use std::{
     time::Duration,
 };
 
-/// One operation from its intended start on.
+/// An operation that has started.
 pub struct Begun {
     /// Index of the client.
     pub client: u32,
-    /// When it was meant to start.
+    /// The scheduled start time.
     pub intended: Duration,
-    /// When it was really sent.
+    /// The time at which it was actually sent.
     pub started: Duration,
-    /// Whether it may change anything.
+    /// Whether the operation reads or writes.
     pub kind: Kind,
     /// The operation; kept for the checker only.
     pub operation: Option<kv::Operation>,
@@ -51,7 +51,7 @@ pub struct ClientRecords {
     recorder: Recorder,
     breakdown: Breakdown,
     transfers: Transfers,
-    /// Measured reads that were answered without a value.
+    /// Measured reads that returned no value.
     found_nothing: u64,
     history: Option<Vec<Entry>>,
     /// The history of transactions on shards.
@@ -73,7 +73,7 @@ impl ClientRecords {
         }
     }
 
-    /// What was recorded.
+    /// Returns the recorded measurements.
     pub const fn recorder(&self) -> &Recorder {
         &self.recorder
     }
@@ -188,12 +188,12 @@ impl ClientRecords {
 /// client.
 pub struct RecordShards {
     shards: Vec<Mutex<ClientRecords>>,
-    /// Whether there are histories.
+    /// Whether histories are recorded.
     checks: bool,
 }
 
 impl RecordShards {
-    /// Empty shards.
+    /// Creates empty record shards.
     pub fn new(window: Window, check: bool, shards: usize) -> Self {
         let records = |_| Mutex::new(ClientRecords::new(window, check));
         Self {
@@ -245,12 +245,12 @@ impl RecordShards {
         Ok(())
     }
 
-    /// An operation was meant to start at this moment.
+    /// Records that an operation was scheduled to start at `intended`.
     pub fn issue(&self, client: u32, intended: Duration) {
         self.shard(client).recorder.issue(intended);
     }
 
-    /// A client was free at the moment `intended`, and started the operation later by `by`.
+    /// Records that a client was idle at `intended`, but started the operation `by` later.
     pub fn late(&self, client: u32, intended: Duration, by: Duration) {
         self.shard(client)
             .record(client, Event::Late { intended, by });
@@ -338,7 +338,7 @@ impl RecordShards {
         changed
     }
 
-    /// Whether any transaction has read something.
+    /// Whether any transaction has read a value.
     pub fn have_reads(&self) -> bool {
         self.shards.iter().any(|records| {
             let records = records.lock().unwrap_or_else(PoisonError::into_inner);
@@ -347,7 +347,7 @@ impl RecordShards {
         })
     }
 
-    /// The records of all clients together.
+    /// Merges the records of all clients.
     pub fn close(self) -> ClientRecords {
         let mut shards = self
             .shards
@@ -393,7 +393,7 @@ fn add((done, open): &mut (u64, u64), more: (u64, u64)) {
     *open += more.1;
 }
 
-/// Whether a read was answered without a value.
+/// Whether a read returned no value.
 fn is_nothing(result: Option<&kv::Outcome>) -> bool {
     matches!(result, Some(kv::Outcome::Value { version, .. }) if *version == Version::ZERO)
 }
@@ -426,8 +426,8 @@ fn brief_result(result: kv::Outcome) -> kv::Outcome {
     }
 }
 
-/// The head of a value, which makes it unique, and a hash of the whole value, so that a different tail is
-/// noticed.
+/// Shortens a value to its unique prefix plus a hash of the whole value, so that a different suffix
+/// is still detected.
 fn brief(value: Bytes) -> Bytes {
     if value.len() <= KEPT_WHOLE {
         return value;
@@ -438,7 +438,7 @@ fn brief(value: Bytes) -> Bytes {
     [&value[..KEPT_WHOLE], &hash].concat().into()
 }
 
-/// A moment of the run as the checker's time.
+/// Converts a time in the run to the checker's time.
 fn time(moment: Duration) -> Time {
     Time::from_nanos(u64::try_from(moment.as_nanos()).unwrap_or(u64::MAX))
 }

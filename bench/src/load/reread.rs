@@ -34,7 +34,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(20);
 /// Interval at which progress is checked.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What all readers share.
+/// State shared by all readers.
 struct Reading {
     keys: Vec<Bytes>,
     next: AtomicUsize,

@@ -7,21 +7,21 @@ use std::{
     time::Duration,
 };
 
-/// The node to which clients send.
+/// Selects the node that clients call.
 pub struct Router {
     nodes: AtomicU16,
     preferred: AtomicU16,
-    /// When that node last answered, in microseconds since the start of the run.
+    /// When that node last responded, in microseconds since the start of the run.
     answered: AtomicU64,
 }
 
 impl Router {
-    /// Clients of `nodes` nodes begin with node 1.
+    /// Creates a router over `nodes` nodes that starts with node 1.
     pub const fn new(nodes: u16) -> Self {
         Self::from(NodeId(1), nodes)
     }
 
-    /// Clients of `nodes` nodes begin with `first`.
+    /// Creates a router over `nodes` nodes that starts with `first`.
     pub const fn from(first: NodeId, nodes: u16) -> Self {
         Self {
             nodes: AtomicU16::new(nodes),
@@ -30,7 +30,7 @@ impl Router {
         }
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub fn nodes(&self) -> u16 {
         self.nodes.load(Relaxed)
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_go_round_the_nodes() {
+    fn clients_rotate_through_the_nodes() {
         let router = Router::new(3);
         let mut visited = Vec::new();
         for _ in 0..4 {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn many_complaints_about_one_node_are_one() {
+    fn repeated_failures_of_one_node_advance_only_once() {
         let router = Router::new(3);
         router.away_from(NodeId(1));
         router.away_from(NodeId(1));
@@ -113,23 +113,23 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_node_is_not_left_and_a_dead_one_is() {
+    fn clients_stay_with_a_slow_node_and_leave_a_dead_one() {
         let router = Router::new(3);
         let ms = Duration::from_millis;
         router.answered(NodeId(1), ms(900));
         router.timed_out(NodeId(1), ms(0), ms(1000));
         assert_eq!(router.preferred(), NodeId(1));
-        // Sent before the node died, right after its last answer.
+        // Sent before the node died, right after its last response.
         router.timed_out(NodeId(1), ms(880), ms(1880));
         assert_eq!(router.preferred(), NodeId(2));
-        // Late answers of the node that was left say nothing about the next one.
+        // A late response from the previous node says nothing about the current one.
         router.answered(NodeId(1), ms(2800));
         router.timed_out(NodeId(2), ms(1900), ms(2900));
         assert_eq!(router.preferred(), NodeId(3));
     }
 
     #[test]
-    fn a_hint_is_followed_unless_it_is_nonsense() {
+    fn leader_hint_is_followed_unless_it_is_invalid() {
         let router = Router::new(3);
         router.redirected(NodeId(1), Some(NodeId(3)));
         assert_eq!(router.preferred(), NodeId(3));

@@ -1,4 +1,4 @@
-//! Transactions over shards: what clients send, and what the checker learns from the answers.
+//! Transactions over shards: the clients' requests, and the checker's view of the responses.
 //!
 //! A transaction does the same work as in plain two-phase commit: it changes one account at every
 //! bank, and carries a note. There each node is a bank; here accounts are keys, hashed to shards.
@@ -41,12 +41,12 @@ impl Accounts {
         (0..self.banks).map(move |bank| key(self.number, bank))
     }
 
-    /// The shards that have them, counted from 0.
+    /// The zero-based indexes of the shards that hold these accounts.
     fn concerned(self) -> SortedSet<usize> {
         self.keys().map(|key| place(&key, self.shards)).collect()
     }
 
-    /// A change of all accounts, with its body.
+    /// Returns a transaction that changes all accounts, and its encoded body.
     pub(super) fn change(self, element: u64, note: Bytes) -> (Transaction, Bytes) {
         let value = Bytes::copy_from_slice(&element.to_le_bytes());
         let appended = self.keys().map(|key| Step::Append {
@@ -68,7 +68,7 @@ impl Accounts {
         (change, encode(&Operation::Transact { steps }))
     }
 
-    /// A read of all accounts at one moment, with its body.
+    /// Returns a transaction that reads all accounts atomically, and its encoded body.
     pub(super) fn read(self, element: u64) -> (Transaction, Bytes) {
         let keys = self.keys().collect();
         let read = Transaction {
@@ -80,7 +80,7 @@ impl Accounts {
     }
 }
 
-/// A transaction that works on no client's accounts, at one shard, counted from 0.
+/// Returns a transaction on one shard (zero-based) that touches no client's accounts.
 pub(super) fn probe(shard: usize, shards: u16) -> Bytes {
     let step = Step::Put {
         key: key_at(shard, u64::MAX, shards),
@@ -120,7 +120,7 @@ pub(super) fn outcome(answer: &Answer) -> Outcome {
 }
 
 impl Transaction {
-    /// The shards that it concerns, counted from 0.
+    /// The zero-based indexes of the shards that the transaction touches.
     pub fn concerned(self) -> SortedSet<usize> {
         self.accounts.concerned()
     }
@@ -186,7 +186,7 @@ mod tests {
     };
 
     #[test]
-    fn a_note_concerns_no_other_shard_than_the_accounts() {
+    fn note_touches_only_the_shards_of_the_accounts() {
         for number in 0..100 {
             let accounts = Accounts { number, ..ACCOUNTS };
             let (_, body) = accounts.change(1, Bytes::from_static(b"note"));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_works_at_its_shard_alone() {
+    fn probe_touches_only_its_shard() {
         for shard in 0..64 {
             let Ok(Operation::Transact { steps }) = Operation::decode(probe(shard, 64)) else {
                 panic!("a probe is a transaction")
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checker_hears_what_may_have_had_an_effect() {
+    fn history_includes_every_transaction_that_may_have_taken_effect() {
         let moments = (Time::from_nanos(1), Time::from_nanos(2));
         let (change, _) = ACCOUNTS.change(7, Bytes::new());
         let (read, _) = ACCOUNTS.read(8);

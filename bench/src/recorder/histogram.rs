@@ -55,7 +55,7 @@ impl Times {
             return None;
         }
         let (min, max) = (to_micros(self.min_ns), to_micros(self.max_ns));
-        // A bucket is named by its highest value, which may be above every recorded one.
+        // The histogram reports a bucket's upper bound, which may exceed every recorded value.
         let quantile = |q| self.histogram.value_at_quantile(q).clamp(min, max);
         Some(Latency {
             min,

@@ -39,9 +39,10 @@ fn response_time_counts_from_the_intended_start() {
 }
 
 #[test]
-fn what_never_came_back_counts_at_the_time_out() {
+fn operation_without_a_response_counts_as_the_timeout() {
     for outcome in [Outcome::Timeout, Outcome::Unknown] {
-        // An unknown outcome can come early: a broken connection does not make a system fast.
+        // An unknown outcome can arrive early, but a broken connection must not improve the
+        // latency.
         let measured = one(sample(2_000, 2_000, 2_001, outcome));
         assert_eq!(measured.counts.timeouts, 1);
         assert_eq!(measured.latency.p50, 500_000);
@@ -50,7 +51,7 @@ fn what_never_came_back_counts_at_the_time_out() {
 }
 
 #[test]
-fn a_quick_refusal_does_not_improve_the_latency() {
+fn quick_rejection_does_not_improve_the_latency() {
     for outcome in [Outcome::Failed, Outcome::Aborted] {
         let measured = one(sample(2_000, 2_000, 2_001, outcome));
         assert_eq!(measured.latency, Latency::default());
@@ -59,7 +60,7 @@ fn a_quick_refusal_does_not_improve_the_latency() {
 }
 
 #[test]
-fn what_was_refused_until_its_time_was_up_counts_at_the_time_out() {
+fn operation_rejected_until_its_deadline_counts_as_the_timeout() {
     let measured = one(sample(2_000, 2_000, 2_500, Outcome::Failed));
     assert_eq!((measured.counts.failed, measured.counts.timeouts), (1, 0));
     assert_eq!(measured.latency.p50, 500_000);
@@ -99,7 +100,7 @@ fn the_timeline_has_a_point_for_every_second_and_shows_an_outage() {
 }
 
 #[test]
-fn merged_workers_measure_what_one_would_have() {
+fn merged_recorders_equal_a_single_recorder() {
     let mut all = Recorder::new(WINDOW);
     let mut parts = [Recorder::new(WINDOW), Recorder::new(WINDOW)];
     for i in 0..1_000 {
@@ -129,7 +130,7 @@ fn the_histogram_can_be_read_back() {
 }
 
 #[test]
-fn little_s_law_holds_of_a_closed_loop_and_not_of_one_that_loses_operations() {
+fn littles_law_holds_for_a_closed_loop_unless_it_loses_operations() {
     let mut recorder = Recorder::new(WINDOW);
     for client in 0..8 {
         let mut at = client;
@@ -155,13 +156,13 @@ fn little_s_law_holds_of_a_closed_loop_and_not_of_one_that_loses_operations() {
 }
 
 #[test]
-fn a_time_longer_than_the_time_out_is_recorded_as_it_was() {
+fn latency_above_the_timeout_is_recorded_unchanged() {
     let measured = one(sample(1_000, 60_000, 60_001, Outcome::Done));
     assert_eq!(measured.latency.max, 59_001_000);
 }
 
 #[test]
-fn only_the_lateness_of_measured_moments_counts() {
+fn lateness_counts_only_within_the_window() {
     let mut recorder = Recorder::new(WINDOW);
     assert_eq!(recorder.measured().late, None);
     recorder.late(ms(500), ms(90));

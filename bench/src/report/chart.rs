@@ -50,7 +50,8 @@ const PALETTE: [(u8, u8, u8); 12] = [
     (130, 160, 40),
 ];
 
-/// One kind of line for each load of an algorithm, repeated when there are more: the pixels of a dash and of a gap.
+/// Dash patterns, as the pixels of a dash and of a gap. Each load of an algorithm gets the next
+/// pattern, cyclically.
 const LINES: [Option<(i32, i32)>; 8] = [
     None,
     Some((9, 5)),
@@ -65,9 +66,9 @@ const LINES: [Option<(i32, i32)>; 8] = [
 /// How a series is drawn.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct Style {
-    /// The same for all series of one algorithm.
+    /// The colour index, shared by all series of one algorithm.
     pub(super) hue: usize,
-    /// Another one for each of its loads.
+    /// The dash pattern, which differs for each load of the algorithm.
     pub(super) line: usize,
 }
 
@@ -109,7 +110,7 @@ impl Style {
         } }
     }
 
-    /// The same for the background of a line in CSS.
+    /// The style as a CSS background for a line.
     pub(super) fn css(self) -> String {
         let colour = self.colour();
         match LINES[self.line % LINES.len()] {
@@ -161,8 +162,8 @@ impl Style {
     }
 }
 
-/// A logarithmic axis for response times, which begins and ends at a label. The labels of plotters are powers of ten,
-/// and often none of them is in the range.
+/// A logarithmic axis for response times that starts and ends at a label. The default labels of
+/// `plotters` are powers of ten, and often none is in range.
 #[inline]
 fn times(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
     // Room for the dots.
@@ -253,7 +254,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
         for (style, run) in runs {
             let points: Vec<_> = rates(run).collect();
             if let [only] = points[..] {
-                // A line through one point cannot be seen.
+                // A line through a single point is invisible, so draw a dot.
                 chart.draw_series(iter::once(Circle::new(only, 5, style.dot())))?;
             }
             chart.draw_series(style.line(points, style.ink().stroke_width(2)))?;
@@ -289,7 +290,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     })
 }
 
-/// The middle of each second of a run, and the operations per second in it. The last one may have been cut short.
+/// The midpoint and throughput of each second of a run. The last second may be partial.
 fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
     run.timeline.iter().map(|point| {
         let second = f64::from(point.second);
@@ -363,7 +364,7 @@ fn quantiles(encoded: &str) -> Option<Vec<(f64, f64)>> {
     let histogram: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).ok()?;
     let count = histogram.len();
     let points = histogram.iter_quantiles(8).map(|value| {
-        // The slowest operation is drawn at its own share.
+        // Plot the slowest operation at 1/count, because its quantile of 1 is off the axis.
         let slower = (1.0 - value.quantile()).max(1.0 / count as f64);
         (1.0 / slower, value.value_iterated_to() as f64)
     });
@@ -433,7 +434,7 @@ fn svg(
         root.present().ok()?;
     }
     let label = format!(" role=\"img\" aria-label=\"{name}\"");
-    // Inside a page a drawing needs no name space. Without it the page contains no address at all.
+    // Inline SVG needs no namespace. Without it, the page contains no URL at all.
     let text = text.replacen(" xmlns=\"http://www.w3.org/2000/svg\"", &label, 1);
     let (width, height) = SIZE;
     Some(text.replacen(&format!("width=\"{width}\" height=\"{height}\""), "", 1))

@@ -17,7 +17,7 @@ use metric::{METRICS, Metric};
 
 /// The confidence level of the intervals. It is high because many metrics are compared together.
 const CONFIDENCE: f64 = 0.99;
-/// A difference smaller than this share is too small to act on.
+/// Relative differences below this threshold are ignored.
 const NEGLIGIBLE: f64 = 0.02;
 /// With fewer repetitions on either side, the variance between runs is unknown. The interval is
 /// then computed from per-second samples, and a difference counts only if it is too large to be
@@ -36,8 +36,8 @@ pub enum Call {
     Worse,
     /// The whole interval lies on the better side.
     Better,
-    /// The interval contains no relevant difference, or there is no interval, and the difference is not so large
-    /// that it needs none.
+    /// Inconclusive: the interval shows no relevant difference, or there is no interval, and the
+    /// difference is not large enough to count without one.
     Open,
 }
 
@@ -53,18 +53,19 @@ pub struct Difference {
     pub ratio: Estimate,
     /// Repetitions that measured it, in the first and in the second report.
     pub repetitions: (usize, usize),
-    /// Whether the interval comes from the seconds of the runs, because there are too few repetitions. Then
-    /// it does not cover how runs differ from each other.
+    /// Whether the interval was computed from per-second samples, because there are too few
+    /// repetitions. Such an interval does not cover the variation between runs.
     pub by_second: bool,
     /// The verdict.
     pub call: Call,
-    /// By how much worse: 0.1 is 10 %; negative is better.
+    /// The relative regression: 0.1 is 10 % worse, and a negative value is an improvement.
     pub loss: f64,
 }
 
 impl Difference {
-    /// Whether the verdict rests on the size of the difference alone, because no interval shows it: most seconds of a
-    /// run are as before, and a few are much worse; or most runs are much worse, and one is as before.
+    /// Whether the verdict is based only on the size of the difference, without support from an
+    /// interval. This happens if only a few seconds of a run are much worse, or if all runs but one
+    /// are.
     #[must_use]
     pub fn is_by_size(&self) -> bool {
         self.call != Call::Open && side(&self.ratio).is_none()
@@ -72,7 +73,7 @@ impl Difference {
 
     /// The name of the algorithm or baseline.
     fn name(&self) -> &str {
-        // Every title begins with it.
+        // Every title starts with the algorithm's name.
         let end = self.what.find(',').unwrap_or(self.what.len());
         &self.what[..end]
     }
@@ -111,12 +112,12 @@ impl Side {
 pub struct Comparison {
     /// In the order of the first report.
     pub differences: Vec<Difference>,
-    /// What could not be compared, and why.
+    /// The results that could not be compared, each with the reason.
     pub left_out: Vec<String>,
 }
 
 impl Comparison {
-    /// Compares the second report of `reports` with the first.
+    /// Compares `second` with `first`.
     #[must_use]
     pub fn new(first: &Report, second: &Report) -> Self {
         let (ours, theirs) = (groups(first), groups(second));
@@ -174,8 +175,8 @@ impl Comparison {
         comparison
     }
 
-    /// Whether the reports have nothing in common that could be compared. Then the comparison says nothing,
-    /// and must not pass as a good result.
+    /// Whether the reports have no comparable results. An empty comparison must not pass as a
+    /// success.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.differences.is_empty()
@@ -312,7 +313,7 @@ fn is_same_rate(a: &Group<'_>, b: &Group<'_>) -> bool {
     rates.all(|rate| Some(rate) == first)
 }
 
-/// Why a group is invalid; a broken safety property before anything else.
+/// Why a group is invalid. A safety violation takes precedence.
 fn reason(group: &Group<'_>) -> String {
     let mut checks = group.runs.iter().filter_map(|run| run.check.as_ref());
     if let Some(check) = checks.find(|check| check.is_broken()) {
@@ -323,7 +324,8 @@ fn reason(group: &Group<'_>) -> String {
     reasons.next().cloned().unwrap_or_default()
 }
 
-/// None where both reports have zero, such as syncs in memory, or where service came back in neither.
+/// Returns `None` if the metric is zero in both reports, such as syncs in memory, or if service
+/// resumed in neither.
 fn difference(
     what: &str,
     metric: &Metric,

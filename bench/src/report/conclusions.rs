@@ -18,8 +18,8 @@ use super::{
 };
 
 impl Report {
-    /// What the runs show, in a few sentences: which algorithm leads, by how much, whether that exceeds
-    /// the noise, which measured cost explains it, and which figures need care.
+    /// Summarizes the runs in a few sentences: which algorithm leads, by how much, whether that
+    /// exceeds the noise, which measured cost explains it, and which figures need care.
     #[must_use]
     pub fn conclusions(&self) -> Vec<String> {
         of(self, &groups(self))

@@ -1,4 +1,5 @@
-//! The conditions of a measurement as short phrases, to label only what differs between rows.
+//! The conditions of a measurement as short phrases, so that rows are labelled only with their
+//! differences.
 
 use super::{
     group::Group,

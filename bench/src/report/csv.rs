@@ -1,6 +1,6 @@
-//! `runs.csv`: all runs as one table, for plots and statistics of one's own.
+//! `runs.csv`: all runs as one table, for external plots and statistics.
 //!
-//! A column has the name of its field in `report.json`, with a point before a field within a field.
+//! Each column is named after its field in `report.json`, with dots between nested fields.
 
 use super::{
     json::{Report, Run},
@@ -8,7 +8,7 @@ use super::{
 };
 use serde_json::Value;
 
-/// What ran, and whether its figures may be used.
+/// The columns that describe a run and its validity.
 const SETTINGS: [&str; 19] = [
     "algorithm",
     "repetition",
@@ -31,7 +31,7 @@ const SETTINGS: [&str; 19] = [
     "seed",
 ];
 
-/// What was measured.
+/// The columns that hold measurements.
 const FIGURES: [&str; 37] = [
     "seconds",
     "operations",
@@ -121,7 +121,7 @@ fn field(fields: &Value, name: &str) -> String {
     cell(fields.pointer(&format!("/{}", name.replace('.', "/"))))
 }
 
-/// The text of the file: a line of names, and one for each run in the order of the report.
+/// Renders the file: a header line, then one line per run in report order.
 #[inline]
 pub(super) fn runs(report: &Report) -> String {
     let names = [
@@ -145,7 +145,7 @@ pub(super) fn runs(report: &Report) -> String {
 fn line(run: &Run) -> String {
     let fields = serde_json::to_value(run).expect("names are strings");
     let field = |name: &str| field(&fields, name);
-    // A run that broke off or broke a safety property has counts, but they are no results.
+    // A run that was aborted or violated a safety property has counts, but they are not results.
     let has_figures = run.has_figures() && run.is_safe();
     let mut cells: Vec<String> = SETTINGS.into_iter().map(field).collect();
     let figure = |name| match has_figures {

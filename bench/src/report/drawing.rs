@@ -116,7 +116,7 @@ fn drawn<'a>(groups: &'a [Group<'a>]) -> Vec<Drawn<'a>> {
     drawn
 }
 
-/// An algorithm in one place.
+/// The name of a series: an algorithm and its placement.
 fn series(run: &Run) -> String {
     format!("{} {}", run.title(), place_of(run))
 }
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn no_two_series_look_the_same() {
-        // As many as `peers` measures.
+        // As many loads as `peers` measures.
         let loads = report(1..=7, |run, clients| run.clients = clients);
         let key = Drawings::of(&groups(&loads)).runs;
         assert!(key.len() == 7 && are_distinct(&key), "{key:?}");
@@ -275,7 +275,7 @@ mod tests {
         assert!(key[0].1.ends_with(" (invalid)"), "{key:?}");
     }
 
-    /// Both were above the axis, and were drawn at its end.
+    /// Regression test: both points exceeded the axis and were clamped to its end.
     #[test]
     fn runs_of_less_than_a_second_are_drawn_at_their_rates() {
         let report = report([(1, 3_000), (2, 6_000)], |run, (clients, operations)| {

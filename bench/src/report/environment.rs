@@ -1,10 +1,10 @@
-//! The environment of a measurement. Every value is optional: what the system does not report is `unknown`.
+//! The environment of a measurement. A value that the system does not report is `unknown`.
 
 use super::json::Environment;
 use consensus_core::sorted::SortedSet;
 use std::{fs, path::Path, process::Command, thread};
 
-/// In place of a value that the system does not report.
+/// Placeholder for a value that the system does not report.
 pub const UNKNOWN: &str = "unknown";
 
 impl Environment {
@@ -49,7 +49,7 @@ impl Environment {
         [
             ("commit", self.git.clone()),
             ("compiler", compiler.to_owned()),
-            // Reports of the first release name none.
+            // Reports of the first release have no profile.
             ("profile", profile.unwrap_or("not named").to_owned()),
             ("processor", self.cpu.clone()),
             ("cores", self.cores.to_string()),
@@ -110,7 +110,7 @@ fn cpu() -> String {
     }
 }
 
-/// The processor that `/proc/cpuinfo` describes.
+/// Extracts the CPU name from `/proc/cpuinfo`.
 fn cpu_in(text: &str) -> String {
     let all = |key: &str| {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_without_a_repository_is_described_all_the_same() {
+    fn directory_without_a_repository_is_still_described() {
         let here = Environment::here(Path::new("/"), u32::MAX);
         assert_eq!(here.git, UNKNOWN);
         assert!(here.cores >= 1 && here.oversubscribed);
@@ -154,7 +154,7 @@ mod tests {
         assert!(!here.kernel.is_empty() && !here.cpu.is_empty());
     }
 
-    /// As an archive that is unpacked inside another repository.
+    /// For example, a source archive unpacked inside another repository has none.
     #[test]
     fn only_a_tree_that_git_tracks_has_a_commit() {
         let temporary = tempfile::tempdir().expect("a temporary directory");
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_without_a_name_are_told_apart() {
+    fn cpus_without_a_model_name_are_distinguished() {
         let core = |part: &str| {
             format!(
                 "processor\t: 0\nCPU implementer\t: 0x41\nCPU architecture: 8\nCPU part\t: {part}\n\n"
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_busy_processes_as_cores_are_not_too_many() {
+    fn one_busy_process_per_core_is_not_oversubscribed() {
         assert!(!Environment::here(Path::new("/"), cores()).oversubscribed);
     }
 }

@@ -109,7 +109,7 @@ impl Group<'_> {
         self.runs.iter().all(|run| run.is_safe())
     }
 
-    /// Samples of the runs in which it was measured.
+    /// The values of a metric, from the runs that measured it.
     pub(super) fn samples(&self, of: impl Fn(&Run) -> f64) -> Vec<f64> {
         let samples = self.runs.iter().map(|run| of(run));
         samples.filter(|sample| !sample.is_nan()).collect()
@@ -179,7 +179,7 @@ impl Group<'_> {
         format!("{bound}{}{mark}", micros(us))
     }
 
-    /// How many operations ended in one way.
+    /// The number of operations with one outcome.
     pub(super) fn count(&self, of: fn(&Run) -> u64) -> Count {
         let counts = self.samples(|run| match run.has_figures() {
             true => of(run) as f64,
@@ -215,7 +215,7 @@ impl Group<'_> {
         self.median(|run| figure(&run.service_us, |latency| of(latency) as f64))
     }
 
-    /// What an operation cost.
+    /// One of the costs per operation.
     pub(super) fn cost(&self, of: fn(&PerOperation) -> f64) -> f64 {
         self.median(|run| figure(&run.per_operation, of))
     }
@@ -243,7 +243,7 @@ impl Group<'_> {
     }
 }
 
-/// How many operations ended in one way, in each of several repetitions.
+/// The number of operations with one outcome, across repetitions.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Count {
     /// `NaN` when no run has figures.

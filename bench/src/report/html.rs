@@ -73,7 +73,7 @@ pub(super) fn study(command: &str, sections: &[Section]) -> String {
             nav aria-label="Questions" {
                 @for section in sections { a href={ "#" (section.name) } { (section.title) } }
             }
-            @for section in sections { (answer(section, &mut terms)) }
+            @for section in sections { (study_section(section, &mut terms)) }
             @if let Some(first) = sections.first() {
                 h2 { "Environment" }
                 (environment(&first.report.environment))
@@ -82,9 +82,9 @@ pub(super) fn study(command: &str, sections: &[Section]) -> String {
     )
 }
 
-/// One section of a study: the conclusions and the chart that answers its question come first.
+/// Renders one section of a study, starting with the conclusions and the main chart.
 #[inline]
-fn answer(section: &Section, terms: &mut Terms) -> Markup {
+fn study_section(section: &Section, terms: &mut Terms) -> Markup {
     let report = &section.report;
     let groups = groups(report);
     let sweep = Sweep::of(&groups);

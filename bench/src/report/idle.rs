@@ -24,7 +24,7 @@ fn cores(remark: &str) -> Option<f64> {
 }
 
 impl Run {
-    /// How many cores its nodes used together while they were idle; none where that was not measured.
+    /// The total number of cores that the nodes used while idle, or `None` if it was not measured.
     #[must_use]
     pub fn idle_cores(&self) -> Option<f64> {
         self.verdict.reasons.iter().find_map(|remark| cores(remark))
@@ -71,7 +71,7 @@ pub(super) fn serialize<S: Serializer>(verdict: &Verdict, to: S) -> Result<S::Ok
     written.serialize(to)
 }
 
-/// The reverse.
+/// The inverse of `serialize`.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Verdict, D::Error> {
     let Written {
         mut verdict,

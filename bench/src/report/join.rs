@@ -31,28 +31,30 @@ const FLAGS: [&str; 8] = [
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// One has the result of a search.
+    /// One of the reports contains a search.
     #[error("the result of a search holds for its own load, and cannot be joined with others")]
     Search,
-    /// They are from different machines or commits, or have other settings than those by which runs are told apart. The
-    /// text says what differs.
+    /// The reports are from different machines or commits, or differ in a setting that runs do not
+    /// record. The text names the difference.
     #[error("measured under different conditions: {0}")]
     Conditions(String),
-    /// As repetitions, copies of a run would make its figures look more certain than they are.
+    /// Both reports contain the same run. Counting copies as repetitions would overstate the
+    /// confidence.
     #[error("both have the same run, which may count only once")]
     Copy,
-    /// The numbers in its titles would be those of other reports.
+    /// The report numbers in its titles would collide with those of other reports.
     #[error("one is itself joined from reports of different conditions: join those reports")]
     Mixed,
 }
 
 impl Report {
-    /// Adds the runs of another report, the one with this number from 1. Runs with the same settings become repetitions.
-    /// With `mixed` it may have been measured under other conditions, such as on another machine; then its runs have its
-    /// number in their [title](Run::title), and a remark in their verdicts.
+    /// Adds the runs of `other`, whose one-based position among the joined reports is `number`.
+    /// Runs with equal settings become repetitions. With `mixed`, `other` may have been measured
+    /// under different conditions, such as on another machine. Its runs then carry `number` in
+    /// their [title](Run::title), and a remark in their verdicts.
     ///
     /// # Errors
-    /// When they cannot be joined; then nothing has changed.
+    /// If the reports cannot be joined. `self` is then unchanged.
     pub fn join(&mut self, other: Self, number: u32, mixed: bool) -> Result<(), JoinError> {
         if !(self.searches.is_empty() && other.searches.is_empty()) {
             return Err(JoinError::Search);
@@ -126,14 +128,14 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
     settings
 }
 
-/// Another system with its version, or ours.
+/// The name and version of the measured system.
 fn system(run: &Run) -> String {
     let mut reasons = run.verdict.reasons.iter();
     let other = reasons.find_map(|reason| reason.strip_prefix(Verdict::ANOTHER_SYSTEM));
     other.unwrap_or("ours").to_owned()
 }
 
-/// The values of a flag in a command; of joined reports in that of the first.
+/// The values of a flag in a command. For joined reports, the first command is used.
 fn value(command: &str, flag: &str) -> String {
     let first = command.lines().next().unwrap_or_default();
     let given = flags_of(first)
@@ -157,7 +159,7 @@ fn is_copy(a: &Run, b: &Run) -> bool {
 }
 
 impl Run {
-    /// The number of its report, where that was measured under other conditions than the first one.
+    /// The number of this run's report, if its conditions differ from those of the first report.
     pub(super) fn origin(&self) -> Option<u32> {
         let (place, _) = Split::of(&self.placement);
         place.rsplit_once(MARK)?.1.parse().ok()
@@ -298,13 +300,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_counts_only_once() {
+    fn duplicate_run_is_rejected() {
         let joined = report(64).join(report(64), 2, false);
         assert_eq!(joined, Err(JoinError::Copy));
     }
 
     #[test]
-    fn what_neither_report_knows_is_a_warning_in_the_new_one() {
+    fn condition_unknown_in_both_reports_becomes_a_warning() {
         let unknown = |payload| {
             let mut report = report(payload);
             report.environment.git = UNKNOWN.into();

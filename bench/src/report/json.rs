@@ -17,11 +17,12 @@ pub const SCHEMA: u32 = 1;
 pub struct Report {
     /// Always [`SCHEMA`].
     pub schema: u32,
-    /// The command line, seed included, so that it can be repeated; of [joined](Self::join) reports a line for each.
+    /// The command line, including the seed, to repeat the measurement. [Joined](Self::join)
+    /// reports have one line each.
     pub command: String,
-    /// Where it ran.
+    /// The machine and the build.
     pub environment: Environment,
-    /// In the order in which they ran.
+    /// The runs, in execution order.
     pub runs: Vec<Run>,
     /// Results of searches, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -37,8 +38,8 @@ pub struct Search {
     pub repetition: u32,
     /// The 99th percentile of response time must not exceed this, microseconds.
     pub bound_us: u64,
-    /// The highest rate that was tried and stayed within the bound, operations per second; null when none did. The
-    /// steps say whether the system or the measurement ended the search.
+    /// The highest tried rate that stayed within the bound, in operations per second; null if none
+    /// did. The steps show whether the system or the measurement was the limit.
     pub rate: Option<f64>,
     /// All rates that were tried, in order.
     pub steps: Vec<SearchStep>,
@@ -49,7 +50,7 @@ pub struct Search {
 pub struct SearchStep {
     /// Intended operations per second.
     pub rate: f64,
-    /// Done operations per second; null when a safety property was broken.
+    /// Successful operations per second; null if a safety property was violated.
     #[serde(deserialize_with = "missing::number")]
     pub throughput_ops: f64,
     /// 99th percentile of response time, microseconds.
@@ -57,7 +58,8 @@ pub struct SearchStep {
     pub p99_us: u64,
     /// Whether the run was valid and stayed within the bound.
     pub held: bool,
-    /// Why it did not hold, or could not be [measured](Self::is_measured); empty when it held.
+    /// Why the run missed the bound or could not be [measured](Self::is_measured); empty if it
+    /// held.
     pub why: String,
 }
 
@@ -71,7 +73,7 @@ pub struct Environment {
     /// Output of `rustc --version` of the compiler that built the program; then the Cargo profile of the build,
     /// which [`build`](Self::build) separates.
     pub rustc: String,
-    /// The processor's name.
+    /// The CPU model.
     pub cpu: String,
     /// The number of threads that this process can run in parallel.
     pub cores: u32,
@@ -86,7 +88,7 @@ pub struct Environment {
 const PROFILE: &str = ", profile ";
 
 impl Environment {
-    /// The compiler, and the Cargo profile of the build; none in older reports.
+    /// Returns the compiler and the Cargo profile. Older reports have no profile.
     #[must_use]
     pub fn build(&self) -> (&str, Option<&str>) {
         match self.rustc.split_once(PROFILE) {
@@ -95,7 +97,7 @@ impl Environment {
         }
     }
 
-    /// The reverse of [`build`](Self::build).
+    /// The inverse of [`build`](Self::build).
     pub(super) fn joined(rustc: &str, profile: Option<&str>) -> String {
         match profile {
             Some(profile) => format!("{rustc}{PROFILE}{profile}"),
@@ -150,16 +152,16 @@ impl From<WrittenEnvironment> for Environment {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(from = "WrittenRun", into = "WrittenRun")]
 pub struct Run {
-    /// Its name on the command line; a baseline's is `echo`, `unreplicated` or `unreplicated-sync`. `etcd` in reports of
-    /// `cargo xtask peers`.
+    /// The algorithm's name on the command line. Baselines are `echo`, `unreplicated` and
+    /// `unreplicated-sync`. Reports of `cargo xtask peers` also use `etcd`.
     pub algorithm: String,
-    /// Node processes.
+    /// The number of node processes.
     pub nodes: u32,
-    /// Where its coordinator ran, when not at a participant.
+    /// Where the coordinator ran, if not on a participant.
     pub coordinator: Option<String>,
     /// Concurrent clients.
     pub clients: u32,
-    /// When clients send.
+    /// Whether the load is an open or a closed loop.
     pub mode: Loop,
     /// The intended operations per second of an open loop; null for a closed one.
     pub rate: Option<f64>,
@@ -169,7 +171,7 @@ pub struct Run {
     pub durability: Durability,
     /// The emulated link, as given; null for the bare network.
     pub link: Option<String>,
-    /// The share of the searched rate at which it ran, in per cent; null where nothing was searched.
+    /// The load as a percentage of the rate that a search found; null without a search.
     pub share: Option<u32>,
     /// Seed of workload and emulated faults.
     pub seed: u64,
@@ -181,14 +183,14 @@ pub struct Run {
     pub zipf: f64,
     /// Share of reads, 0 to 1.
     pub read_ratio: f64,
-    /// Seconds before measuring.
+    /// Warm-up time in seconds.
     pub warmup_s: f64,
     /// Where clients and nodes ran, such as `same host`, and how the data was
     /// [`split`](Self::split). In the file the split has its own fields, `groups` and `shards`.
     pub placement: String,
-    /// Seconds measured.
+    /// Length of the measurement window in seconds.
     pub seconds: f64,
-    /// Operations done whose intended start lay within the measured time.
+    /// Successful operations whose intended start is within the window.
     pub operations: u64,
     /// Of the operations intended in that time, those that were rejected or failed.
     pub failed: u64,
@@ -196,11 +198,11 @@ pub struct Run {
     pub aborted: u64,
     /// Those with an unknown outcome; the histogram counts them at the timeout.
     pub timeouts: u64,
-    /// Operations done that ended within the measured time, per second.
+    /// Successful operations per second that completed within the window.
     pub throughput_ops: f64,
     /// Response time, from the intended start.
     pub latency_us: Latency,
-    /// Service time, from the moment it was really sent.
+    /// Service time, from when the operation was actually sent.
     pub service_us: Latency,
     /// Response time of reads; null when there were none.
     pub reads_us: Option<Latency>,
@@ -210,25 +212,27 @@ pub struct Run {
     pub stages_us: Stages,
     /// Response time in microseconds: HdrHistogram V2, deflated, in base64.
     pub histogram: String,
-    /// What one operation cost in all nodes together.
+    /// The cost of one operation, summed over all nodes.
     pub per_operation: PerOperation,
     /// The largest resident set of any node.
     pub rss_bytes_max: u64,
     /// One point per measured second.
     pub timeline: Vec<TimelinePoint>,
-    /// Faults injected, in the order of time.
+    /// Injected faults, in chronological order.
     pub faults: Vec<FaultReport>,
     /// Result of the history's checker; null when the history was not checked.
     pub check: Option<CheckReport>,
-    /// Whether the figures may be used; in the file the field `idle_cores` follows, see [`idle_cores`](Self::idle_cores).
+    /// Whether the figures are valid. In the file, the field [`idle_cores`](Self::idle_cores)
+    /// follows.
     pub verdict: Verdict,
     /// Mean number of operations in flight, from intended start to end.
     pub in_flight: f64,
-    /// The minimum latency of a lone commit on this machine; only for runs with one client on bare links.
+    /// The minimum latency of a single commit on this machine. Present only for runs with one
+    /// client and no link emulation.
     pub floor: Option<Floor>,
 }
 
-/// The minimum latency of a lone commit: the sum of its parts, each measured in the same run.
+/// The minimum latency of a single commit: the sum of its parts, each measured in the same run.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Floor {
     /// Round trips in sequence, the client's included.
@@ -261,8 +265,8 @@ impl std::fmt::Display for Floor {
 }
 
 impl Run {
-    /// Its name for people, with the place of its coordinator, the number of groups or shards, and that of a
-    /// [joined](Report::join) report of another machine or commit.
+    /// The display name. It includes the coordinator's placement, the number of groups or shards,
+    /// and the number of a [joined](Report::join) report from another machine or commit.
     #[must_use]
     pub fn title(&self) -> String {
         let variant = self.variant();
@@ -278,7 +282,7 @@ impl Run {
     }
 }
 
-/// When clients send.
+/// Whether the load is an open or a closed loop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Loop {
@@ -324,8 +328,8 @@ pub struct Stages {
     pub queue: f64,
     /// One write to this node's disk.
     pub sync: f64,
-    /// The rest: waiting for peers and their disks. Null where an operation took less time than a write to this node's
-    /// disk, because a quorum of the others was faster.
+    /// The remainder: waiting for peers and their disks. Null if an operation took less time than a
+    /// local disk write, because the other nodes formed a quorum sooner.
     #[serde(deserialize_with = "missing::number")]
     pub network: f64,
     /// In the state machine.
@@ -335,10 +339,10 @@ pub struct Stages {
 /// The cost of one operation, summed over all nodes. Null if the system does not report it.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct PerOperation {
-    /// Between nodes.
+    /// Messages between nodes.
     #[serde(deserialize_with = "missing::number")]
     pub messages: f64,
-    /// Between nodes.
+    /// Bytes between nodes.
     #[serde(deserialize_with = "missing::number")]
     pub bytes: f64,
     /// `fdatasync` calls.
@@ -352,9 +356,9 @@ pub struct PerOperation {
 /// The operations that ended within one second of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimelinePoint {
-    /// From 0, the start of measuring.
+    /// Seconds since the start of the measurement window.
     pub second: u32,
-    /// Operations done.
+    /// Successful operations.
     pub operations: u64,
     /// Median response time in microseconds; null if no operation completed or timed out in this
     /// second.
@@ -375,7 +379,7 @@ pub struct FaultReport {
     pub kind: String,
     /// The target as given, such as `leader`.
     pub target: String,
-    /// The node that was hit; null when it was more than one.
+    /// The affected node; null if there were several.
     pub node: Option<u16>,
     /// When it was injected, in seconds since measurement began.
     pub at_s: f64,
@@ -384,7 +388,7 @@ pub struct FaultReport {
     /// since the fault began. Null if the outage lasted until the end of the run, if the fault
     /// [had no target](Self::struck_nothing), or if the run violated a safety property.
     pub outage_ms: Option<f64>,
-    /// The parts of the outage; null without a leader, or where nothing was observed.
+    /// The phases of the outage; null without a leader, or if nothing was observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
     /// Further details, such as the message with which a node refused to start. In memory they
@@ -425,10 +429,11 @@ pub struct Recovery {
     pub detect_ms: Option<f64>,
     /// From then until a survivor reported that it leads.
     pub elect_ms: Option<f64>,
-    /// From then, or from the fault where there was no leader before, until an operation that began after it
-    /// was done.
+    /// From then until an operation that started afterwards succeeded. If there was no leader
+    /// before the fault, this phase starts at the fault.
     pub commit_ms: Option<f64>,
-    /// From the return of the failed node until it had applied what the others had applied by then.
+    /// From the failed node's return until it had applied every entry that the others had applied
+    /// at its return.
     pub catch_up_ms: Option<f64>,
     /// The longest gap between two responses of a node, which bounds the precision of these
     /// durations.
@@ -444,13 +449,14 @@ pub struct CheckReport {
     pub operations: u64,
     /// Whether the property holds.
     pub ok: bool,
-    /// The contradiction that it found, or `unchecked: ` and why it could not look for one; empty when the property
-    /// holds.
+    /// The violation that was found, or `unchecked: ` and the reason why no check was possible.
+    /// Empty if the property holds.
     pub detail: String,
 }
 
 impl CheckReport {
-    /// Whether it found a contradiction. If it did not, the property holds or [could not be checked](Self::detail).
+    /// Whether a violation was found. Otherwise the property holds or [could not be
+    /// checked](Self::detail).
     #[must_use]
     pub fn is_broken(&self) -> bool {
         !self.ok && !self.detail.starts_with("unchecked: ")
@@ -467,7 +473,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Begins the warning that a run measured another system than ours; its name and version follow.
+    /// Prefix of the warning that a run measured a third-party system. Its name and version follow.
     pub const ANOTHER_SYSTEM: &str = "another system: ";
 }
 
@@ -478,7 +484,7 @@ mod tests {
     pub(super) const SAMPLE: &str = include_str!("../../testdata/report.json");
 
     #[test]
-    fn a_report_survives_reading_and_writing() {
+    fn report_round_trips_through_json() {
         let report: Report = serde_json::from_str(SAMPLE).unwrap();
         assert_eq!(report.schema, SCHEMA);
         let ours: serde_json::Value = serde_json::to_value(&report).unwrap();
@@ -494,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_is_null_and_never_a_zero() {
+    fn unmeasured_value_is_null_and_never_zero() {
         let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
         let run = &mut report.runs[0];
         run.latency_us = Latency::default();

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// For `#[serde(with)]`: all zero is null.
+/// For `#[serde(with)]`: writes an all-zero value as null.
 pub(super) fn serialize<T, S>(whole: &T, to: S) -> Result<S::Ok, S::Error>
 where
     T: Serialize + Default + PartialEq,
@@ -15,7 +15,7 @@ where
     measured.serialize(to)
 }
 
-/// The reverse. A field that is missing from the file is still an error.
+/// The inverse of `serialize`. A field that is missing from the file is still an error.
 pub(super) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
 where
     T: Deserialize<'de> + Default,

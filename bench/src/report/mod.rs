@@ -71,23 +71,23 @@ pub enum ReportError {
     /// Not a report, or a damaged one.
     #[error("{} is not a report", path.display())]
     Malformed {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The position and cause of the error.
         source: serde_json::Error,
     },
     /// The file is not text.
     #[error("{}: {source}", path.display())]
     Text {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The position and cause of the error.
         source: TextError,
     },
     /// Written by another version of this program.
     #[error("{} has schema {found}, this program reads {SCHEMA}", path.display())]
     Schema {
-        /// Which file.
+        /// The file.
         path: PathBuf,
         /// The schema in the file.
         found: u32,
@@ -144,11 +144,11 @@ impl Report {
         write(&dir.join("report.html"), &html::page(self))
     }
 
-    /// Reads `report.json` in `dir`, or the file `dir` itself, which may be a pipe. Text that a shell or an editor has saved in
-    /// another encoding is accepted too.
+    /// Reads `report.json` in `dir`, or `dir` itself if it is a file or a pipe. Accepts text that a
+    /// shell or an editor has saved in another encoding.
     ///
     /// # Errors
-    /// When there is none, or it is not a report of this schema.
+    /// If the report is missing, or does not match this schema.
     #[inline]
     pub fn read(dir: &Path) -> Result<Self, ReportError> {
         let path = match is_report(dir) {
@@ -177,8 +177,8 @@ impl Report {
         }
     }
 
-    /// The page of the report that [`read`](Self::read) finds at `dir`. It is beside that file and has its name, so that
-    /// `before.json` has `before.html`.
+    /// Returns the path of the HTML page for the report that [`read`](Self::read) finds at `dir`.
+    /// The page is next to that file and has the same stem: `before.json` has `before.html`.
     #[must_use]
     pub fn page(dir: &Path) -> PathBuf {
         if !is_report(dir) {
@@ -241,7 +241,7 @@ impl Report {
 }
 
 impl Run {
-    /// Whether its figures may be shown at all. Those of a run that broke a safety property may not.
+    /// Whether the run's figures may be shown. They may not if it violated a safety property.
     #[must_use]
     pub fn is_safe(&self) -> bool {
         !self
@@ -269,7 +269,7 @@ fn is_report(path: &Path) -> bool {
     path.exists() && !path.is_dir()
 }
 
-/// Endings of the files of one run: all of it, and its timeline.
+/// Suffixes of a run's files: the complete run, and its timeline.
 const PARTS: [&str; 2] = [".json", ".timeline.csv"];
 
 /// Removes the files of runs that are not among `written`: an earlier report in the same directory

@@ -1,9 +1,10 @@
-//! Formatting of numbers for people, the same in tables, charts and pages. What was not measured is a dash.
+//! Human-readable numbers for tables, charts and pages. A value that was not measured is shown as a
+//! dash.
 
-/// In place of a number that was not measured.
+/// Placeholder for a number that was not measured.
 const UNKNOWN: &str = "–";
 
-/// With this many digits after the point.
+/// Formats a number with `digits` decimal places.
 pub(super) fn decimals(number: f64, digits: usize) -> String {
     match number.is_nan() {
         true => UNKNOWN.to_owned(),
@@ -11,7 +12,7 @@ pub(super) fn decimals(number: f64, digits: usize) -> String {
     }
 }
 
-/// Digits in threes: 1 234 567.
+/// Formats a number with thousands separators: 1 234 567.
 pub(super) fn grouped(number: f64) -> String {
     if number.is_nan() {
         return UNKNOWN.to_owned();
@@ -39,7 +40,7 @@ pub(super) fn rate(per_second: f64) -> String {
     }
 }
 
-/// A time for people: `574 µs`, `2.10 ms`, `1.00 s`.
+/// Formats a duration: `574 µs`, `2.10 ms`, `1.00 s`.
 pub(super) fn micros(us: f64) -> String {
     match us {
         us if us.is_nan() => UNKNOWN.to_owned(),
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_for_people() {
+    fn numbers_are_human_readable() {
         assert_eq!(grouped(0.0), "0");
         assert_eq!(grouped(999.6), "1 000");
         assert_eq!(grouped(1_234_567.0), "1 234 567");

@@ -66,7 +66,7 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Whether a higher rate may hold, because no run shows how the system does there.
+    /// Whether a higher rate may meet the bound, because no valid run measured it.
     pub(super) fn is_open(&self) -> bool {
         self.deciding().is_none_or(is_open)
     }
@@ -105,7 +105,7 @@ impl<'a> Found<'a> {
 /// The step that ended a search. None when every rate held, or none was tried.
 fn limit(search: &Search) -> Option<&SearchStep> {
     let Some(rate) = search.rate else {
-        // A search without a result has gone down to its last step, or ended there.
+        // A search without a result ended at its last step.
         return search.steps.last();
     };
     let above = search
@@ -221,7 +221,7 @@ mod tests {
         }
     }
 
-    /// The result, and what ended the search.
+    /// Returns the rendered result, and the reason why the search ended.
     fn told(searches: Vec<Search>) -> (String, String) {
         let mut report: Report =
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_system_did_not_hold_is_told_from_what_could_not_be_measured() {
+    fn missed_bound_is_distinguished_from_failed_measurement() {
         let (slow, starved) = ("p99 is 12000 µs", "starved: free clients");
         let held = search(Some(500.0), &[(900.0, starved), (500.0, ""), (600.0, slow)]);
         let open = search(Some(500.0), &[(900.0, slow), (500.0, ""), (600.0, starved)]);
@@ -268,9 +268,9 @@ mod tests {
         assert!(p50(&report).is_nan());
     }
 
-    /// Other programs use the machine too.
+    /// Other programs on the machine can invalidate an attempt.
     #[test]
-    fn of_two_tries_at_one_rate_the_one_that_measured_it_counts() {
+    fn valid_attempt_counts_when_a_rate_is_tried_twice() {
         let tries = [
             (500.0, ""),
             (600.0, "p99 is 12000 µs"),

@@ -11,7 +11,7 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Split {
-    /// Not at all.
+    /// Not split.
     #[default]
     Whole,
     /// Over this many replicated logs, each with a replica on every node.
@@ -40,7 +40,7 @@ impl Split {
         }
     }
 
-    /// The reverse of [`at`](Self::at).
+    /// The inverse of [`at`](Self::at).
     pub(super) fn of(placement: &str) -> (&str, Self) {
         let split = || {
             let (place, last) = placement.rsplit_once(", ")?;
@@ -68,10 +68,10 @@ impl Run {
 #[derive(Serialize, Deserialize)]
 struct Written {
     placement: String,
-    /// Replicated logs on each node; missing: one.
+    /// The number of replicated logs on each node. Absent means one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     groups: Option<u32>,
-    /// Replicated shards; missing: the data was not split into any.
+    /// The number of replicated shards. Absent means that the data is not sharded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     shards: Option<u32>,
 }
@@ -92,7 +92,7 @@ pub(super) fn serialize<S: Serializer>(placement: &str, to: S) -> Result<S::Ok, 
     written.serialize(to)
 }
 
-/// The reverse.
+/// The inverse of `serialize`.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let written = Written::deserialize(from)?;
     let split = match (written.groups, written.shards) {

@@ -1,4 +1,4 @@
-//! Several reports, each the answer to one question, as one page, one text or one JSON document.
+//! A study: several reports, each on one question, rendered as one page, text or JSON document.
 
 use super::{
     html,

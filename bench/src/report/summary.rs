@@ -36,7 +36,7 @@ impl Gap {
     }
 }
 
-/// Its name, and its field.
+/// A percentile's name and accessor.
 type Percentile = (&'static str, fn(&Latency) -> u64);
 
 const PERCENTILES: [Percentile; 4] = [
@@ -46,7 +46,8 @@ const PERCENTILES: [Percentile; 4] = [
     ("p99.9", |latency| latency.p999),
 ];
 
-/// Every percentile of an open loop from both starts. None for a closed loop, in which both are the same.
+/// Every percentile of an open loop, as both response and service time. `None` for a closed loop,
+/// where the two are equal.
 pub(super) fn gaps(group: &Group<'_>) -> Option<[Gap; 4]> {
     group.first().rate?;
     Some(PERCENTILES.map(|(name, of)| Gap {
@@ -68,7 +69,7 @@ pub(super) fn omission(group: &Group<'_>) -> Option<Gap> {
     (widest.times() >= WORTH_SAYING).then_some(widest)
 }
 
-/// The parts of one recovery, each with its name.
+/// The named phases of one recovery.
 pub(super) fn recovery(fault: &FaultReport) -> Option<[(&'static str, Option<f64>); 4]> {
     let recovery = fault.recovery?;
     Some([
@@ -79,7 +80,7 @@ pub(super) fn recovery(fault: &FaultReport) -> Option<[(&'static str, Option<f64
     ])
 }
 
-/// The same as a sentence: `kill leader (node 1): detect 250 ms, elect 10 ms, …`.
+/// The phases of a recovery as a sentence: `kill leader (node 1): detect 250 ms, elect 10 ms, …`.
 pub(super) fn recovered(fault: &FaultReport) -> Option<String> {
     let parts = recovery(fault)?.into_iter();
     let parts: Vec<_> = parts

@@ -300,7 +300,8 @@ fn searches(report: &Report) -> String {
 /// One column. A value that is the same in all rows need not be shown in each.
 struct Column {
     name: &'static str,
-    /// Whether it is a figure, which a run that broke a safety property does not publish.
+    /// Whether the column is a measurement. Those are hidden for a run that violated a safety
+    /// property.
     figure: bool,
     of: fn(&Group<'_>) -> String,
     shown: Shown,
@@ -309,7 +310,7 @@ struct Column {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     Always,
-    /// Only when a row is not empty.
+    /// Shown only if some row has a value.
     WhenAny,
 }
 
@@ -367,7 +368,7 @@ const COLUMNS: [Column; 18] = [
         of: |group| median_in_mix(group, |run| run.writes_us),
         shown: Shown::WhenAny,
     },
-    // In a closed loop it is the same as the response.
+    // In a closed loop, service time equals response time.
     Column {
         name: "service p99",
         figure: true,
@@ -457,7 +458,7 @@ pub(super) fn setting(run: &Run) -> String {
     format!("{} × {}, {}", nodes(run), disk(run), load(run))
 }
 
-/// The same without the load, where that is stated once for all rows.
+/// Like `setting`, but without the load, for tables that state it once for all rows.
 pub(super) fn place_of(run: &Run) -> String {
     format!("{} × {}", nodes(run), disk(run))
 }
@@ -473,7 +474,7 @@ pub(super) const fn disk(run: &Run) -> &'static str {
     }
 }
 
-/// A run's title, with what distinguishes its load where others have the same title.
+/// A run's title, plus the distinguishing load settings if other runs have the same title.
 pub(super) fn called(groups: &[Group<'_>], run: &Run) -> String {
     let title = run.title();
     let runs = groups.iter().map(|group| group.first());
@@ -497,11 +498,11 @@ pub(super) fn called(groups: &[Group<'_>], run: &Run) -> String {
     }
 }
 
-/// Names of the valid or invalid runs with this reason: an algorithm's for all its runs, and that of a load for all its
-/// repetitions.
+/// Names the valid or invalid runs with this reason. Uses the algorithm's name if all its runs have
+/// the reason, and the load's name if all its repetitions do.
 pub(super) fn concerned(groups: &[Group<'_>], is_valid: bool, reason: &str) -> Vec<String> {
     let has = |run: &Run| run.verdict.valid == is_valid && has_reason(run, reason);
-    // An invalid run among them has the warning in a line of its own.
+    // An invalid run shows the warning on its own line.
     let counts = |run: &Run| run.verdict.valid || !is_valid;
     let mut names = Vec::new();
     for group in groups {
@@ -553,7 +554,7 @@ pub(super) fn work(run: &Run) -> String {
     format!("{} B{}{}{link}", run.payload, reads(run), keys(run))
 }
 
-/// The keys, where they are not the usual ones: `, 100 keys, zipf 0.99`.
+/// Describes the keys if they differ from the default: `, 100 keys, zipf 0.99`.
 fn keys(run: &Run) -> String {
     let mut text = String::new();
     if run.keys != Workload::default().keys {
@@ -565,9 +566,9 @@ fn keys(run: &Run) -> String {
     text
 }
 
-/// The share of reads, where there are any: `, 90 % reads`.
+/// Describes the read ratio if it is not zero: `, 90 % reads`.
 fn reads(run: &Run) -> String {
-    // To a thousandth: 0.29 × 100 is 28.999999999999996.
+    // Round to three decimals: 0.29 × 100 is 28.999999999999996.
     let percent = (run.read_ratio * 1e5).round() / 1e3;
     match run.read_ratio > 0.0 {
         true => format!(", {percent} % reads"),
@@ -605,7 +606,7 @@ fn notes(groups: &[Group<'_>]) -> String {
     }
     for warning in warnings {
         let mut runs = groups.iter().flat_map(|group| &group.runs);
-        // Baselines are measured in another way.
+        // Baselines are measured differently.
         let is_for_all =
             runs.all(|run| !run.verdict.valid || run.is_baseline() || has_reason(run, warning));
         let whose = match is_for_all {

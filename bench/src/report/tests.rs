@@ -1,4 +1,4 @@
-//! What tables and pages say of runs.
+//! Tests of how tables and pages present runs.
 
 mod drawings;
 mod files;
@@ -77,7 +77,7 @@ fn report() -> Report {
 }
 
 #[test]
-fn runs_with_other_numbers_of_groups_are_other_measurements() {
+fn runs_with_different_group_counts_are_distinct_measurements() {
     let mut report = sample();
     let text = report.to_json();
     assert!(!text.contains("groups"), "one group is not mentioned");
@@ -95,7 +95,7 @@ fn runs_with_other_numbers_of_groups_are_other_measurements() {
 }
 
 #[test]
-fn processor_time_of_idle_nodes_has_a_field_in_the_file_and_a_column_in_the_table() {
+fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     let (old, mut report) = (sample(), sample());
     let run = &mut report.runs[0];
     run.set_idle_cores(0.9);
@@ -117,7 +117,7 @@ fn processor_time_of_idle_nodes_has_a_field_in_the_file_and_a_column_in_the_tabl
         "it is no warning: {table}"
     );
     assert!(!table::render(&old).contains("when idle"));
-    // It is compared where both have it.
+    // It is compared only if both reports have it.
     let idle = |old: &Report, new: &Report| {
         let comparison = compare::Comparison::new(old, new);
         let mut differences = comparison.differences.into_iter();
@@ -130,7 +130,7 @@ fn processor_time_of_idle_nodes_has_a_field_in_the_file_and_a_column_in_the_tabl
 }
 
 #[test]
-fn the_page_asks_nobody_for_anything() {
+fn page_loads_no_external_resources() {
     let page = html::page(&report());
     for reference in [
         "http:", "https:", "//", "<script", "<link", "@import", "url(",
@@ -146,9 +146,9 @@ fn the_page_asks_nobody_for_anything() {
     );
 }
 
-/// As of `cluster --clients 8,64`, and of joined reports.
+/// Several loads result from `cluster --clients 8,64` and from joined reports.
 #[test]
-fn of_several_loads_the_invalid_one_is_named() {
+fn invalid_load_is_named_among_several() {
     let mut report = report();
     report.runs.truncate(1);
     let mut other = report.runs[0].clone();
@@ -307,7 +307,7 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
 }
 
 #[test]
-fn an_outage_is_told_in_its_parts() {
+fn outage_is_reported_by_phase() {
     let report = stalled();
     let said = "kill leader (node 1) at 3.00 s: detect 251 ms, elect 10 ms, first commit 151 ms (known to 6 ms)";
     assert!(table::render(&report).contains(said));
@@ -355,7 +355,7 @@ fn outages_and_failures_are_those_of_all_repetitions() {
 
 /// The outage was observed for five seconds; its end is unknown.
 #[test]
-fn an_outage_that_did_not_end_is_as_long_as_it_was_seen() {
+fn unfinished_outage_has_its_observed_length() {
     let mut report = stalled();
     report.runs[0].faults[0].outage_ms = None;
     let (text, page) = (table::render(&report), html::page(&report));
@@ -367,7 +367,7 @@ fn an_outage_that_did_not_end_is_as_long_as_it_was_seen() {
 
 /// Its target was down already, or the run was over.
 #[test]
-fn a_fault_that_struck_nothing_has_no_outage() {
+fn fault_that_was_not_injected_has_no_outage() {
     for why in [json::FaultReport::NO_TARGET, json::FaultReport::TOO_LATE] {
         let mut report = stalled();
         let fault = &mut report.runs[0].faults[0];
@@ -380,7 +380,7 @@ fn a_fault_that_struck_nothing_has_no_outage() {
 }
 
 #[test]
-fn a_run_that_broke_off_is_marked_and_has_no_figures() {
+fn aborted_run_is_marked_and_has_no_figures() {
     let mut report = stalled();
     let mut run = report.runs[0].clone();
     (run.throughput_ops, run.repetition) = (f64::NAN, 1);
@@ -398,7 +398,7 @@ fn a_run_that_broke_off_is_marked_and_has_no_figures() {
 }
 
 #[test]
-fn searches_are_told_best_first_and_their_runs_are_not_ranked() {
+fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     let mut report = report();
     let run = report.runs[0].clone();
     let share = |algorithm: &str, share, p99| {
@@ -449,7 +449,7 @@ fn searches_are_told_best_first_and_their_runs_are_not_ranked() {
 }
 
 #[test]
-fn a_fault_that_struck_a_little_later_is_the_same_fault() {
+fn slightly_delayed_fault_counts_as_the_same_fault() {
     let mut report = report();
     let mut run = report.runs[0].clone();
     run.faults.truncate(1);
@@ -468,7 +468,7 @@ fn a_fault_that_struck_a_little_later_is_the_same_fault() {
         ["#1", "#2"].map(|rank| text.matches(rank).count())
     };
     assert_eq!(ranks(&report), [2, 1]);
-    // It waited for the one before, which took this algorithm longer.
+    // The fault waited for the previous one, from which this algorithm recovered more slowly.
     report.runs = vec![at("raft", 3.0), at("paxos", 3.7)];
     report.runs[1].throughput_ops /= 2.0;
     assert_eq!(ranks(&report), [2, 0], "an old report does not say so");

@@ -1,5 +1,5 @@
-//! Settings of all benchmarks: short enough that the whole set ends within ten minutes, and such that
-//! `--quick`, filters and saved baselines work as in any Criterion program.
+//! Settings shared by all benchmarks. The whole set finishes within ten minutes, and `--quick`,
+//! filters and saved baselines work as in any Criterion program.
 
 #![allow(dead_code, reason = "each program uses a part")]
 

@@ -29,12 +29,12 @@ pub(super) struct Metric {
     least: f64,
 }
 
-/// The same figure of one second of a run.
+/// How a metric is computed for one second of a run.
 #[derive(Clone, Copy)]
 enum BySecond {
     /// The run's figure is the mean of its seconds. Their median would hide a stall.
     Mean(fn(&Run, &TimelinePoint) -> f64),
-    /// The median second stands for the run.
+    /// The median second represents the run.
     Median(fn(&Run, &TimelinePoint) -> f64),
 }
 
@@ -57,7 +57,7 @@ impl Metric {
         }
     }
 
-    /// Whether two single runs differ by more than chance explains.
+    /// Whether two single runs differ by more than noise.
     pub(super) fn is_large(&self, was: f64, is: f64) -> bool {
         let (less, more) = (was.min(is), was.max(is));
         more > self.large * less && more - less > self.least
@@ -113,7 +113,7 @@ pub(super) const METRICS: [Metric; 10] = [
         response(run, |latency| latency.p99)
     })
     .by(BySecond::Median(|_, point| time(point.p99))),
-    // A single pause of the machine decides it.
+    // A single pause of the machine can determine this percentile.
     Metric::new("p99.9", f64::INFINITY, |run| {
         response(run, |latency| latency.p999)
     }),

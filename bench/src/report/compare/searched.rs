@@ -24,7 +24,7 @@ pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
             let (rate, None) = (before.rate?, after.rate) else {
                 return None;
             };
-            // A rate under other conditions says nothing.
+            // Rates measured under different conditions are not comparable.
             common(first, second, before.algorithm)?;
             let (bound, was) = (micros(after.bound_us as f64), grouped(rate));
             let what = match after.is_open() {
@@ -81,8 +81,8 @@ fn common<'a>(first: &'a Report, second: &Report, algorithm: &str) -> Option<&'a
     runs.find(|a| second.runs.iter().any(|b| is_same(a, b)))
 }
 
-/// None when a search found nothing, or stopped at a rate that could not be measured, so that the better system is
-/// not known.
+/// Returns `None` if a search found no rate, or stopped at a rate that could not be measured, so
+/// that neither system is known to be better.
 fn difference(what: &str, before: &Found<'_>, after: &Found<'_>) -> Option<Difference> {
     before.rate.zip(after.rate)?;
     let rates = |found: &Found<'_>| -> Vec<f64> {
@@ -123,7 +123,7 @@ fn difference(what: &str, before: &Found<'_>, after: &Found<'_>) -> Option<Diffe
     })
 }
 
-/// The side of 1 on which a ratio lies by more than chance explains.
+/// The side of 1 on which a ratio lies, if it differs by more than noise.
 fn side_of(ratio: &Estimate) -> Option<Side> {
     let (low, high, by_chance) = match ratio.interval {
         Some((low, high)) => (low, high, RESOLUTION),

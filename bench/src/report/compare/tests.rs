@@ -7,7 +7,8 @@ use rand_pcg::Pcg64;
 
 const SAMPLE: &str = include_str!("../../../testdata/report.json");
 
-/// Runs which are `slower` times as slow as before. They scatter by `noise`, and so do the seconds of each.
+/// Builds runs that are slowed by the factor `slower`. Both the runs and their seconds vary by
+/// `noise`.
 fn report(repetitions: u32, slower: f64, noise: f64, seed: u64) -> Report {
     let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
     let mut run = report.runs.swap_remove(0);
@@ -58,14 +59,14 @@ fn tries(repetitions: u32, slower: f64, noise: f64) -> (usize, usize) {
 }
 
 #[test]
-fn repetitions_show_a_tenth_and_single_runs_a_half() {
+fn repetitions_detect_ten_percent_and_single_runs_fifty() {
     assert_eq!(tries(7, 1.1, 0.02), (10, 10), "seven runs");
     assert_eq!(tries(1, 1.5, 0.02), (10, 10), "one run");
 }
 
 /// The seconds of a run scatter around its own level, so their interval is narrower than the difference of two runs.
 #[test]
-fn equal_runs_are_never_called() {
+fn equal_runs_are_never_reported_as_different() {
     for repetitions in [1, 3, 7] {
         assert_eq!(tries(repetitions, 1.0, 0.02), (0, 0), "{repetitions} runs");
     }
@@ -91,7 +92,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
 }
 
 #[test]
-fn a_tenth_faster_is_better_and_fails_nothing() {
+fn ten_percent_faster_is_better_and_passes() {
     let (first, second) = (report(7, 1.1, 0.02, 1), report(7, 1.0, 0.02, 2));
     let comparison = Comparison::new(&first, &second);
     assert_eq!(comparison.worse_by(0.0).count(), 0);
@@ -99,7 +100,7 @@ fn a_tenth_faster_is_better_and_fails_nothing() {
     assert!(better.filter(|d| d.call == Call::Better).count() >= 3);
 }
 
-/// As when other programs were busy while the second report was measured.
+/// Simulates other programs being busy while the second report was measured.
 #[test]
 fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
     for (repetitions, slower) in [(7, 1.1), (1, 1.5)] {
@@ -140,7 +141,7 @@ fn another_system_that_is_slower_or_invalid_fails_nothing() {
 }
 
 #[test]
-fn a_figure_that_one_side_lacks_is_named_and_no_zero() {
+fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
     let first = report(7, 1.0, 0.02, 1);
     let mut second = report(7, 1.0, 0.02, 2);
     for run in &mut second.runs {
@@ -157,7 +158,7 @@ fn a_figure_that_one_side_lacks_is_named_and_no_zero() {
 }
 
 #[test]
-fn a_run_that_is_invalid_now_and_was_not_is_spoilt() {
+fn newly_invalid_run_fails_the_comparison() {
     let (mut first, mut second) = (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
     assert!(Comparison::spoilt(&first, &second).is_empty());
     second.runs[0].verdict.valid = false;
@@ -173,9 +174,9 @@ fn a_run_that_is_invalid_now_and_was_not_is_spoilt() {
     assert!(spoilt.is_empty(), "the machine is not what is compared");
 }
 
-/// Such as `starved` before, on a machine on which every open loop is invalid.
+/// For example, the earlier run was `starved`, on a machine where every open loop is invalid.
 #[test]
-fn a_property_that_is_newly_broken_is_spoilt_also_after_an_invalid_run() {
+fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     let (mut invalid, mut broken) = (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
     invalid.runs[0].verdict.valid = false;
     let run = &mut broken.runs[0];
@@ -213,7 +214,7 @@ fn a_property_that_is_newly_broken_is_spoilt_also_after_an_invalid_run() {
 }
 
 #[test]
-fn what_only_one_measured_or_what_is_invalid_is_named_and_not_compared() {
+fn one_sided_and_invalid_results_are_listed_but_not_compared() {
     let first = report(7, 1.0, 0.02, 1);
     let mut second = report(7, 1.0, 0.02, 2);
     second.runs.iter_mut().for_each(|run| run.payload += 1);
@@ -247,7 +248,7 @@ fn a_stall_is_worse_although_most_seconds_are_as_before() {
     );
 }
 
-/// In a short run the seconds alone cannot tell a stall from chance.
+/// In a short run, per-second samples alone cannot distinguish a stall from noise.
 #[test]
 fn a_stall_of_two_seconds_in_eight_is_worse() {
     let (mut first, mut second) = (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
@@ -266,9 +267,10 @@ fn a_stall_of_two_seconds_in_eight_is_worse() {
     assert_eq!(worse, ["operations/s", "p99"]);
 }
 
-/// As of a baseline, which is measured for two seconds. Equal systems differ as much in one comparison of six.
+/// A baseline is measured for two seconds. Equal systems differ this much in one comparison out of
+/// six.
 #[test]
-fn two_seconds_are_too_few_to_call_a_small_difference() {
+fn two_seconds_are_too_few_to_confirm_a_small_difference() {
     let with = |operations: [u64; 2]| {
         let mut report = report(1, 1.0, 0.02, 1);
         let run = &mut report.runs[0];
@@ -310,7 +312,7 @@ fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call
     outage.map(|outage| outage.call)
 }
 
-/// With one run as before the interval reaches from there to the others.
+/// One run is unchanged, so the interval extends from it to the others.
 #[test]
 fn service_that_does_not_come_back_in_four_of_five_runs_is_worse() {
     let after = [None, None, None, None, Some(300.0)];
@@ -321,7 +323,7 @@ fn service_that_does_not_come_back_in_four_of_five_runs_is_worse() {
 }
 
 #[test]
-fn runs_that_differ_as_much_among_themselves_are_not_called() {
+fn difference_within_the_variation_between_runs_is_inconclusive() {
     let (short, long) = (Some(300.0), Some(3_000.0));
     let (before, after) = (
         [short, short, short, long, long],
@@ -359,7 +361,7 @@ const STARVED: &str = "starved: free clients sent up to 5000 µs late";
 
 /// Other programs were busy for a moment, which must not hide that the system has become slower.
 #[test]
-fn a_try_that_was_starved_leaves_a_proven_loss() {
+fn starved_attempt_does_not_hide_a_proven_regression() {
     let calls = |before: &Report, after: &Report| calls_of_searches(before, after).0;
     let five = |rate| searched(&[Some(rate); 5], SLOW);
     let mut slower = five(3_000.0);
@@ -377,7 +379,7 @@ fn a_try_that_was_starved_leaves_a_proven_loss() {
 }
 
 #[test]
-fn a_search_that_finds_no_rate_any_more_is_spoilt() {
+fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     let spoilt = |before, after, why| {
         let (before, after) = (searched(&[before], SLOW), searched(&[after], why));
         Comparison::spoilt(&before, &after)
@@ -398,7 +400,7 @@ fn a_search_that_finds_no_rate_any_more_is_spoilt() {
     assert!(spoilt.is_empty(), "more nodes hold less");
 }
 
-/// The calls on the searched rate, and on anything else.
+/// The verdicts on the searched rate, and on the other metrics.
 fn calls_of_searches(first: &Report, second: &Report) -> (Vec<Call>, usize) {
     let comparison = Comparison::new(first, second);
     let (rates, others): (Vec<_>, Vec<_>) = comparison
@@ -408,9 +410,9 @@ fn calls_of_searches(first: &Report, second: &Report) -> (Vec<Call>, usize) {
     (rates.iter().map(|rate| rate.call).collect(), others.len())
 }
 
-/// The throughput of the runs is the rate that was asked for, and their latency belongs to that rate.
+/// A search run's throughput is just the requested rate, and its latency depends on that rate.
 #[test]
-fn of_searches_the_rate_is_compared_once_and_latencies_only_at_the_same_rate() {
+fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
     let one = |rate| searched(&[Some(rate)], SLOW);
     let with = |first, second| calls_of_searches(&one(first), &one(second));
     assert_eq!(with(5_000.0, 4_560.0), (vec![Call::Open], 0));
@@ -426,7 +428,7 @@ fn of_searches_the_rate_is_compared_once_and_latencies_only_at_the_same_rate() {
 }
 
 #[test]
-fn a_rate_at_which_the_clients_were_the_limit_is_no_worse_result() {
+fn rate_limited_by_the_clients_is_not_a_regression() {
     let (fast, starved) = (
         searched(&[Some(5_000.0)], SLOW),
         searched(&[Some(3_000.0)], STARVED),

@@ -16,7 +16,7 @@ fn report_of(runs: impl Iterator<Item = Run>) -> Report {
     }
 }
 
-/// Both reach the rate that was asked for.
+/// Both algorithms reach the requested rate.
 #[test]
 fn an_open_loop_is_ranked_by_latency() {
     let with = |algorithm: &str, throughput_ops, p99| {
@@ -72,7 +72,7 @@ fn ranks(runs: impl Iterator<Item = Run>) -> Vec<Option<usize>> {
 }
 
 #[test]
-fn single_runs_that_differ_by_chance_share_a_rank() {
+fn single_runs_that_differ_within_noise_share_a_rank() {
     let single = |ops: [f64; 4]| {
         let names = ["paxos", "raft", "multipaxos", "etcd"];
         let runs = names.into_iter().zip(ops);
@@ -97,7 +97,7 @@ fn five_repetitions_show_a_small_difference_unless_they_overlap() {
 
 /// The interval of three runs covers the true median in three of four cases.
 #[test]
-fn an_interval_has_the_number_of_its_runs_and_is_a_range_of_few() {
+fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
     let ops = [9.0, 10.0, 11.0, 10.0, 10.0, 10.0, 10.0];
     let (range, interval) = ("the range of the runs", "the 95 % interval of the median");
     for (runs, kind, other) in [(3, range, interval), (7, interval, range)] {
@@ -112,7 +112,7 @@ fn an_interval_has_the_number_of_its_runs_and_is_a_range_of_few() {
 }
 
 #[test]
-fn an_open_loop_that_did_not_do_all_is_ranked_by_that() {
+fn open_loop_with_failures_is_ranked_by_its_completed_share() {
     let with = |algorithm: &str, timeouts, p99| {
         let mut run = Run {
             algorithm: algorithm.into(),
@@ -146,7 +146,7 @@ fn an_open_loop_that_did_not_do_all_is_ranked_by_that() {
 
 /// Two- and three-phase commit only write.
 #[test]
-fn loads_with_other_shares_of_reads_are_not_the_same() {
+fn loads_with_different_read_ratios_are_distinct() {
     let with = |algorithm: &str, read_ratio| Run {
         algorithm: algorithm.into(),
         read_ratio,

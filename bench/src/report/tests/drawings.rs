@@ -16,7 +16,7 @@ fn lines<'a>(page: &'a str, drawing: &str, hue: &str) -> Vec<Vec<&'a str>> {
         .collect()
 }
 
-/// The places of the lines of one hue, in one of the page's drawings.
+/// The vertical positions of the lines of one hue, in one of the page's drawings.
 fn heights(page: &str, drawing: &str, hue: &str) -> Vec<i32> {
     let points = lines(page, drawing, hue).into_iter().flatten();
     let heights = points.filter_map(|point| point.split_once(',')?.1.parse().ok());
@@ -54,7 +54,7 @@ fn an_outage_is_seen_beside_fast_baselines() {
     assert_eq!(span(&report, "#969696"), 0);
 }
 
-/// As of `cluster --duration 1`.
+/// Such a run results from `cluster --duration 1`.
 #[test]
 fn a_run_of_one_second_is_a_dot_in_the_timeline() {
     let run = sample().runs.remove(0);
@@ -110,7 +110,7 @@ fn assert_is_xml(text: &str) {
 }
 
 #[test]
-fn drawings_are_files_that_need_no_page() {
+fn drawings_are_standalone_files() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("drawings");
     let mut report = report();
@@ -136,14 +136,14 @@ fn drawings_are_files_that_need_no_page() {
         .iter()
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
-    // Those of another measurement would be taken for its own.
+    // Drawings left by an earlier report would be mistaken for this report's.
     report.write(&dir).unwrap();
     assert!(!written.iter().any(|path| path.exists()));
     for text in texts {
         assert_is_xml(&text);
         assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));
         assert!(!text.contains("var("));
-        // The key, which differs between the two.
+        // The legend differs between the two.
         assert!(
             text.contains(">raft, 3 × fsync, 64 clients closed"),
             "{text}"

@@ -68,7 +68,7 @@ fn all_runs_are_a_table_for_other_programs() {
     ] {
         assert_eq!(cell(0, name), value, "{name}");
     }
-    // It broke off, and the one after it broke a safety property.
+    // This run was aborted, and the next one violated a safety property.
     for (run, rate) in [(2, "5000.0"), (3, "")] {
         assert_eq!(cell(run, "verdict.valid"), "false");
         assert_eq!(cell(run, "rate"), rate);
@@ -80,7 +80,7 @@ fn all_runs_are_a_table_for_other_programs() {
     assert!(text.contains(reason), "{text}");
 }
 
-/// The usual page would show the figures of another measurement.
+/// The default page would show the figures of another measurement.
 #[test]
 fn a_report_under_another_name_has_a_page_of_its_own() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
@@ -141,7 +141,7 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
     assert_eq!(files, expected.collect());
 }
 
-/// Such as a baseline to which a wrong `--out` leads.
+/// For example, a saved baseline that a wrong `--out` points to.
 #[test]
 fn a_write_protected_file_stays_as_it_was() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
