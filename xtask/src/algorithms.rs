@@ -215,13 +215,13 @@ mod tests {
     const NAMES: [&str; 2] = ["paxos", "raft"];
 
     #[test]
-    fn all_is_every_algorithm_and_a_name_is_itself() {
+    fn all_selects_every_algorithm_and_a_name_selects_one() {
         assert_eq!(chosen("all", &NAMES).expect("it is good"), NAMES);
         assert_eq!(chosen("raft", &NAMES).expect("it is good"), ["raft"]);
     }
 
     #[test]
-    fn names_are_known_as_people_write_them() {
+    fn common_spellings_of_names_are_accepted() {
         let names = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
         for (word, name) in [
             ("Raft", "raft"),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_algorithm_is_named_with_what_is() {
+    fn unknown_algorithm_error_lists_the_known_ones() {
         for list in ["viewstamped", "", "paxos,,"] {
             let error = chosen(list, &NAMES).expect_err(list).to_string();
             assert!(error.contains("paxos, raft"), "{error}");

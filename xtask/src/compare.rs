@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_differ_by_value_and_not_by_order_or_place_of_the_report() {
+    fn flag_comparison_ignores_order_and_report_location() {
         let old =
             "cargo xtask cluster --rate 20 --fault kill:1@1s --fault kill:2@2s --out a --seed 1";
         let same =

@@ -34,7 +34,7 @@ const SCRIPTS: [&str; 8] = [
     "main.js",
 ];
 
-/// What a page shows when it is opened.
+/// The initial view of a page.
 #[derive(Clone, Serialize, Debug)]
 #[serde(untagged)]
 pub(crate) enum Opening {
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_stand_where_they_are_marked_and_end_no_element() {
+    fn parts_replace_their_placeholders_and_close_no_element() {
         let frame = "<style>/*style*/</style><script>/*start*/</script>";
         let opening = Opening::Scenario {
             name: "x".to_owned(),

@@ -18,7 +18,7 @@ pub(crate) struct Usage {
     pub(crate) rss_bytes_max: Option<u64>,
 }
 
-/// Reads what a process has used so far.
+/// Reads a process's resource usage so far.
 ///
 /// # Errors
 /// If there is no such process, or the system does not report its CPU time.
@@ -58,7 +58,7 @@ pub(crate) fn threads(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
     Ok(used)
 }
 
-/// What [`usage`] returns, from the text of both files.
+/// Parses the result of [`usage`] from the text of both files.
 ///
 /// # Errors
 /// When the files have another format.

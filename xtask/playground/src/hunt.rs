@@ -98,10 +98,10 @@ impl Seed {
 /// Result of running some seeds.
 #[derive(Serialize, Debug)]
 pub(crate) struct Hunted {
-    /// The arguments that run the minimised seed again.
+    /// The arguments that replay the minimised seed.
     #[serde(skip_serializing_if = "Option::is_none")]
     found: Option<String>,
-    /// The seed as it was found.
+    /// The original seed, before minimisation.
     #[serde(skip_serializing_if = "Option::is_none")]
     seed: Option<u64>,
     property: String,

@@ -1,4 +1,4 @@
-//! A live run: the steps played so far, what they showed, and undoing them.
+//! A live run: the steps played so far, their output, and undo.
 
 use crate::{
     shown::{Shown, Told},
@@ -102,7 +102,7 @@ impl Looks {
     }
 }
 
-/// How much time passes in a line, if nothing else happens in it: `pass 1s`, or `breaks PROPERTY by pass 1s`.
+/// The duration of a line that only advances time: `pass 1s`, or `breaks PROPERTY by pass 1s`.
 fn passes(line: &str) -> Option<Duration> {
     let step = line
         .strip_prefix("breaks ")
@@ -145,7 +145,7 @@ pub(crate) struct News {
     /// Milliseconds until the next event.
     #[serde(skip_serializing_if = "Option::is_none")]
     idle: Option<f64>,
-    /// Each line, with the moment and the event at which it began.
+    /// Each line, with the time and the event index at which it started.
     lines: Vec<(String, f64, usize)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<Failure>,
@@ -168,13 +168,13 @@ pub(crate) struct Failure {
 pub(crate) trait Run {
     /// Plays a line.
     fn play(&mut self, line: &str);
-    /// Lets time pass.
+    /// Advances simulated time.
     fn pass(&mut self, span: Duration);
     /// The updates since the last call.
     fn news(&mut self) -> News;
     /// The steps as a scenario file.
     fn script(&self) -> String;
-    /// The steps up to a moment.
+    /// The steps up to a point in time.
     fn until(&self, moment: Duration) -> String;
     /// The output that `cargo xtask scenario` prints for it.
     fn transcript(&self) -> String;
@@ -192,7 +192,7 @@ pub(crate) struct Live<A: Shown> {
     session: Session<'static, A, A::Words>,
     looks: Rc<RefCell<Looks>>,
     lines: Vec<Line>,
-    /// If the last line lets time pass: how much of it has passed.
+    /// The time elapsed so far in the last line, if that line advances time.
     passed: Option<Duration>,
     /// Events that the page has received.
     told: usize,
@@ -266,7 +266,7 @@ impl<A: Shown> Run for Live<A> {
         let Some(passed) = self.passed else {
             return self.play(&format!("pass {span:?}"));
         };
-        // Stays one line, even if the page lets time pass in many small steps.
+        // Keep a single line, even if the page advances time in many small steps.
         self.passed = Some(passed + span);
         if let Some(line) = self.lines.last_mut() {
             line.text = format!("pass {:?}", passed + span);

@@ -1,6 +1,6 @@
 //! Descriptions of planted bugs and of the properties that they break.
 
-/// What a bug does, and the source that forbids it. None when there is no description yet.
+/// A bug's description, and the source that forbids it. `None` if it has no description yet.
 pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static str)> {
     Some(match (algorithm, name) {
         ("raft", "VoteBeforeDisk") => ("Votes before the vote is durable", "Ongaro 2014, §3.8"),

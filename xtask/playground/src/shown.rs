@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct Told {
     /// Instances whose value the node knows as chosen.
     pub(crate) chosen: BTreeSet<String>,
-    /// Transactions that block: their locks stay.
+    /// Blocked transactions, which still hold their locks.
     pub(crate) blocked: BTreeSet<String>,
 }
 
@@ -35,7 +35,8 @@ pub(crate) trait Shown: Algorithm<Options: 'static> + 'static {
     /// Enables a planted bug.
     fn plant(options: &mut Self::Options, bug: &str) -> Result<(), String>;
 
-    /// What is on a node's disk: its log, of which entries up to `decided` are decided, or its transactions.
+    /// The contents of a node's disk: its transactions, or its log, in which entries up to
+    /// `decided` are decided.
     fn cells(world: &World<Self>, node: NodeId, told: &Told, decided: Index) -> Vec<Cell>;
 
     /// The view of a node that is up.

@@ -50,11 +50,11 @@ pub(crate) struct Event {
     pub(crate) peer: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kind: Option<&'static str>,
-    /// For records: the record's number, the last number on disk, or how many were lost.
+    /// For records: the record's LSN, the last durable LSN, or the number of records lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lsn: Option<u64>,
-    /// For a record: a message or an event waits for it. For a message: it left before all records were on
-    /// disk.
+    /// For a record: whether a message or an event waits for it. For a message: whether it was sent
+    /// before all records were durable.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) flag: bool,
 }

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_everywhere_or_in_doubt_is_atomic() {
+    fn transfer_applied_everywhere_or_in_doubt_is_atomic() {
         assert!(is_atomic(3, 0, &[holds(1, 3, 0), holds(2, 3, 0)]));
         assert!(is_atomic(3, 1, &[holds(1, 4, 0), holds(2, 3, 1)]));
         assert!(is_atomic(3, 1, &[holds(2, 3, 1)]), "node 1 is gone");

@@ -353,7 +353,7 @@ mod tests {
     const READY: &str = r#"echo '{"ready":{"node":2,"address":"127.0.0.1:9"}}'"#;
 
     #[tokio::test]
-    async fn a_node_that_ends_at_once_is_quoted() {
+    async fn error_quotes_the_output_of_a_node_that_exits_immediately() {
         let script = Script::new("ends", "echo 'error: no such key' >&2; exit 2");
         let error = script.start().ready(TIMEOUT).await.expect_err("it ended");
         assert_eq!(

@@ -89,7 +89,7 @@ impl Costs {
             count as f64 / operations as f64
         };
         if counted.is_empty() {
-            // No node answered: the cost is unknown, not zero.
+            // No node responded: the cost is unknown, not zero.
             return PerOperation::default();
         }
         // A process that did work has used CPU time, so zero means that the kernel does not report
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_are_unknown_when_a_node_did_not_tell_its_own() {
+    fn costs_are_unknown_if_a_node_did_not_report() {
         let both = costs(&[(1, &[("messages", 10)]), (2, &[("messages", 5)])], 100);
         let one = costs(&[(2, &[("messages", 25)])], 120);
         assert_eq!(one.per_operation(&both, 10), PerOperation::default());
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_are_those_of_the_node_that_answered_most() {
+    fn stages_come_from_the_node_that_served_the_most_calls() {
         let before = Costs::default();
         let after = costs(
             &[
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_in_the_network_is_unknown_where_the_disk_took_longer_than_the_operation() {
+    fn network_time_is_unknown_if_a_sync_took_longer_than_the_operation() {
         let counters = [
             ("total_count", 1),
             ("total_ns", 3_000_000),

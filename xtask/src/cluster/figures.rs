@@ -1,4 +1,4 @@
-//! Figures of a run, and whether they measure what was asked for.
+//! The figures of a run, and whether the run measured the requested scenario.
 
 use super::{
     contention::Contention, costs::Costs, load::ClientRecords, plan::Plan, prediction::predict,
@@ -35,7 +35,7 @@ pub(super) struct Observations {
 }
 
 impl Observations {
-    /// Reasons why the run does not measure what was asked for.
+    /// Reasons why the run did not measure the requested scenario.
     fn unmeasured(
         &self,
         plan: &Plan,
@@ -351,7 +351,7 @@ mod tests {
     /// Regression test: with 1 MiB values a cluster did 3 operations per second, but 37 with a
     /// longer client timeout, and the report gave no hint.
     #[test]
-    fn a_closed_loop_whose_clients_give_up_says_what_that_does_to_its_rate() {
+    fn closed_loop_reports_the_effect_of_abandoned_operations_on_its_rate() {
         let plan = plan("--warmup 0 --duration 2");
         let note = |run: json::Run| {
             let mut reasons = run.verdict.reasons.into_iter();
@@ -419,9 +419,9 @@ mod tests {
         assert!(after_fault.valid, "{after_fault:?}");
     }
 
-    /// Six of 160 end after the measured time, and none began before it.
+    /// Six of 160 operations end after the window, and none started before it.
     #[test]
-    fn operations_under_way_at_the_end_are_no_missed_rate() {
+    fn operations_in_flight_at_the_end_do_not_count_as_a_missed_rate() {
         let plan = plan("--rate 20 --warmup 0 --duration 8");
         let operations = (0..160).map(|number| (50 * number, Outcome::Done, 300));
         let run = run_of(&plan, operations, 0);
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_has_the_moment_for_which_it_was_planned() {
+    fn fault_report_has_its_scheduled_time() {
         let plan = plan("--fault add:4@2s --fault remove:leader@3s");
         let mut struck = plan.faults.reports();
         struck[1].at_s = 3.7;
@@ -474,7 +474,7 @@ mod tests {
 
     /// `compare` needs the settings to match it with a completed run.
     #[test]
-    fn a_run_that_broke_off_has_its_settings_and_no_figures() {
+    fn aborted_run_has_its_settings_and_no_figures() {
         let plan = plan("--fault kill:leader@3s --payload 64");
         let run = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
         assert!(!run.verdict.valid && !run.has_figures());

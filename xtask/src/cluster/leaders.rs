@@ -56,7 +56,7 @@ impl Nodes {
             asking.spawn(async move {
                 let mut rounds = Vec::new();
                 for group in group_ids(groups) {
-                    // A leader that is too slow may not answer; the others know the rounds.
+                    // A slow leader may not respond, but the other nodes know the rounds.
                     let Ok(text) = operator.group(group).inspect(node, TIMEOUT).await else {
                         break;
                     };

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_planet_gives_each_pair_half_its_round_trip_a_way() {
+    fn planet_gives_each_direction_half_the_round_trip() {
         let links = Links::new(Some("planet=aws5,loss=1%"), 3).expect("it is good");
         assert_eq!(
             links.of(NodeId(1)),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_emulated_is_refused_in_one_line() {
+    fn unsupported_link_is_rejected_in_one_line() {
         for (spec, nodes, why) in [
             ("planet=aws5", 6, "has 5 sites"),
             ("planet=mars", 3, "planet `mars`"),

@@ -149,7 +149,7 @@ mod tests {
     use bench::algorithms::Shipped;
 
     #[test]
-    fn a_floor_is_the_sum_of_what_the_cost_sheet_counts_in_sequence() {
+    fn floor_is_the_sum_of_the_sequential_costs() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let report: bench::report::json::Report = serde_json::from_str(sample).expect("a report");
         let mut run = report.runs[0].clone();

@@ -317,7 +317,7 @@ struct Driven {
     recoveries: Recoveries,
     before: Costs,
     after: Costs,
-    /// Election rounds meanwhile; none where they are unknown or faults explain them.
+    /// Election rounds within the window; `None` if they are unknown or explained by faults.
     elections: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
     misplaced: Option<String>,
@@ -381,7 +381,7 @@ async fn drive(
         let has_delayed_effect = strikes && injector.has_delayed_effect(moment.fault);
         if has_delayed_effect {
             load.outages.begins(moment.fault, began);
-            watcher.struck(moment.fault, began, targets.clone(), &led);
+            watcher.injected_at(moment.fault, began, targets.clone(), &led);
         }
         injector
             .act(moment, since(began), targets.clone(), nodes)
@@ -389,10 +389,10 @@ async fn drive(
         load.reach(nodes.addresses());
         if strikes {
             // Operations that began during the injection may not be affected.
-            let struck = load.now();
-            load.outages.struck(moment.fault, struck);
+            let injected_at = load.now();
+            load.outages.injected_at(moment.fault, injected_at);
             if !has_delayed_effect {
-                watcher.struck(moment.fault, struck, targets, &led);
+                watcher.injected_at(moment.fault, injected_at, targets, &led);
             }
             probes.spawn(load::probe(Arc::clone(load), moment.fault));
         }

@@ -227,7 +227,7 @@ impl Nodes {
         self.operator.as_ref().expect("set when it has started")
     }
 
-    /// Nodes that run.
+    /// The running nodes.
     pub(crate) fn alive(&self) -> Vec<NodeId> {
         self.children.keys().copied().collect()
     }
@@ -256,7 +256,8 @@ impl Nodes {
         }
     }
 
-    /// Reads the counters of nodes that are about to stop. A node that does not answer in time is not waited for.
+    /// Reads the counters of nodes that are about to stop, skipping any node that does not respond
+    /// in time.
     pub(super) async fn keep_counters(&mut self, nodes: &[NodeId]) {
         let within = COUNTERS_TIMEOUT + 2 * self.away;
         for node in nodes {

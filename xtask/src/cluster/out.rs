@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_that_no_shell_has_replaced_is_refused() {
+    fn unexpanded_tilde_is_rejected() {
         for given in ["~/reports", "~", "~me/x"] {
             let error = directory(given.as_ref()).expect_err(given).to_string();
             assert!(error.ends_with("write the full path"), "{error}");

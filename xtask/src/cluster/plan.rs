@@ -57,7 +57,8 @@ pub(crate) struct Plan {
     pub(crate) coordinator: Coordinator,
     /// Replicated logs on each node.
     pub(crate) groups: u32,
-    /// Shards that take part in transactions; none: the nodes do.
+    /// The number of shards that take part in transactions. With `None`, the nodes are the
+    /// participants.
     pub(crate) shards: Option<u16>,
     /// Concurrent clients.
     pub(crate) clients: u32,
@@ -91,7 +92,7 @@ pub(crate) struct Plan {
     pub(crate) apply_apart: bool,
     /// How long operations are delayed for batching.
     pub(crate) commit_delay: Option<Duration>,
-    /// The faults and their moments.
+    /// The faults and their schedule.
     pub(crate) faults: Schedule,
     /// Whether the history is recorded and checked.
     pub(crate) check: bool,

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_cargo_has_fetched_stays_at_one_commit() {
+    fn only_a_cargo_git_checkout_is_pinned_to_one_commit() {
         let is_fetched = |source: &str| is_fetched(Path::new(source));
         assert!(is_fetched("/home/me/.cargo/git/checkouts/repo-1f/2e3d4c5"));
         assert!(!is_fetched("/home/me/git/repo"));

@@ -63,7 +63,7 @@ struct Timeline {
 }
 
 impl Timeline {
-    /// Processes one node's answer.
+    /// Processes one node's response.
     fn see(&mut self, seen: Sample) {
         let survivor = !self.targets.contains(&seen.node);
         if survivor && self.before.is_some() {
@@ -138,7 +138,7 @@ impl Timeline {
     }
 }
 
-/// The last of these moments; none while one has not come.
+/// The latest of these times, or `None` if any is still missing.
 fn last(timelines: &[&Timeline], moment: fn(&Timeline) -> Option<Duration>) -> Option<Duration> {
     let moments: Option<Vec<_>> = timelines.iter().map(|timeline| moment(timeline)).collect();
     moments?.into_iter().max()
@@ -364,7 +364,7 @@ mod tests {
     fn an_outage_is_the_sum_of_its_parts() {
         let mut timeline = struck();
         for said in [
-            // An answer of the target itself does not count.
+            // A response from the target itself does not count.
             seen(105, 1, None, 0),
             seen(110, 2, Some(1), 7),
             // Another fault had killed this node, which has just restarted.
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answered_an_operation_led_by_then() {
+    fn node_that_served_an_operation_was_leader_by_then() {
         let mut timeline = struck();
         timeline.see(seen(150, 3, Some(3), 7));
         let recovery = timeline.recovery(Some(ms(40)), ms(5)).expect("it was seen");
@@ -393,12 +393,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_back_has_caught_up_with_what_the_others_had_then() {
+    fn returned_node_catches_up_to_the_index_of_the_others_at_its_return() {
         let mut timeline = struck();
         timeline.see(seen(150, 3, Some(3), 500));
         timeline.returned = Some((ms(1_000), None));
         timeline.behind = vec![NodeId(1)];
-        // The target's own answer does not show how far the others are.
+        // The target's own response does not show the progress of the others.
         timeline.see(seen(1_001, 1, None, 0));
         timeline.see(seen(1_002, 2, Some(3), 900));
         timeline.see(seen(1_010, 1, Some(3), 899));
@@ -410,7 +410,7 @@ mod tests {
 
     /// Nodes of paxos, twophase and threephase count no applied entries.
     #[test]
-    fn where_no_entries_are_counted_nothing_is_caught_up_with() {
+    fn catch_up_is_absent_without_an_applied_count() {
         let mut timeline = struck();
         timeline.returned = Some((ms(1_000), None));
         timeline.behind = vec![NodeId(1)];
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_was_to_be_seen_nothing_is_said() {
+    fn unobserved_recovery_is_not_reported() {
         assert_eq!(struck().recovery(Some(ms(5)), ms(5)), None);
     }
 }

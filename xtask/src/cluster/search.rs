@@ -26,7 +26,7 @@ const CLOSE: f64 = 1.06;
 const LOWER: f64 = 1.05;
 /// A rate does not hold if a larger fraction of its transactions abort.
 const ABORTED: f64 = 0.02;
-/// Shares of the searched rate, in per cent, at which latency is measured.
+/// Percentages of the found rate at which latency is measured.
 const SHARES: [u32; 3] = [90, 70, 50];
 
 /// Chooses the next rate from the results so far.
@@ -36,9 +36,10 @@ struct Bisection {
     held: Option<f64>,
     broke: Option<f64>,
     left: usize,
-    /// The factor to the next rate while every one holds.
+    /// The factor by which the rate grows while every rate holds.
     up: f64,
-    /// The factor down to the next rate while none holds. It is squared after each one below the first, up to 2.
+    /// The factor by which the rate shrinks while no rate holds. It is squared after each step
+    /// below the first, up to 2.
     down: f64,
 }
 
@@ -97,7 +98,7 @@ impl Bisection {
     }
 }
 
-/// Rounded to three digits, the precision of the search.
+/// Rounds to three significant digits, the precision of the search.
 fn rounded(rate: f64) -> f64 {
     let unit = 10f64.powf((rate.max(1.0).log10().floor() - 2.0).max(0.0));
     (rate / unit).round() * unit
@@ -314,7 +315,7 @@ mod tests {
     use bench::report::{json::Report, table};
     use std::cell::Cell;
 
-    /// A valid run in which everything was done.
+    /// A valid run in which every operation succeeded.
     fn good() -> Run {
         let sample = include_str!("../../../bench/testdata/report.json");
         let report: Report = serde_json::from_str(sample).expect("a report");
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_holds_is_given_up() {
+    fn search_gives_up_if_no_rate_holds() {
         let (rates, found) = tried(20_000.0, 0.0);
         assert_eq!((rates.len(), found), (STEPS, None));
         let (rates, found) = tried(3.0, 0.0);
@@ -362,7 +363,7 @@ mod tests {
         assert_eq!(rounded(7.4), 7.0);
     }
 
-    /// A search in which this measures the plans.
+    /// Runs a search that uses `measure` to measure each plan.
     async fn searched_by(measure: impl AsyncFn(Plan) -> anyhow::Result<Run>) -> Searched {
         let flags = ClusterFlags::of("").expect("these are flags");
         let plans = plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
@@ -396,9 +397,9 @@ mod tests {
         })
     }
 
-    /// As on a machine that stops all its cores while the disk syncs.
+    /// Simulates a machine that stalls all cores during a disk sync.
     #[tokio::test]
-    async fn starved_clients_are_named_and_not_taken_for_a_slow_system() {
+    async fn starved_clients_are_reported_and_not_mistaken_for_a_slow_system() {
         let starved_above = async |limit: f64| {
             let measure = async |plan: Plan| {
                 let mut run = good();
@@ -428,7 +429,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_search_that_breaks_off_keeps_what_it_measured() {
+    async fn aborted_search_keeps_its_measurements() {
         let broken_at = async |number: usize| {
             let measured = Cell::new(0);
             searched_by(async |plan: Plan| {
@@ -459,8 +460,8 @@ mod tests {
         assert!(searched.search.rate.is_some(), "it had been found");
     }
 
-    /// A search of a system that holds up to `limit` in runs of full length, and any rate in short ones; and how many runs of
-    /// full length it took.
+    /// Searches a system that holds up to `limit` in full-length runs, and any rate in short runs.
+    /// Also returns the number of full-length runs.
     async fn holding_below(limit: f64) -> (Searched, usize) {
         let long = Cell::new(0);
         let measure = async |plan: Plan| {
@@ -476,9 +477,9 @@ mod tests {
         (searched, long.get())
     }
 
-    /// In a long run a few operations time out that a short one does not meet.
+    /// A long run has a few timeouts that a short run misses.
     #[tokio::test]
-    async fn the_highest_rate_that_holds_in_runs_of_full_length_is_found_in_few() {
+    async fn highest_rate_is_found_with_few_full_length_runs() {
         let (searched, _) = holding_below(f64::MAX).await;
         let found = searched.search.rate.expect("every rate holds");
         for (share, most) in [
@@ -507,7 +508,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_search_that_breaks_off_above_a_rate_that_held_has_found_at_least_that() {
+    async fn aborted_search_reports_the_rate_that_held_as_a_lower_bound() {
         let long = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = good();
@@ -542,7 +543,7 @@ mod tests {
 
     /// The search has gone down to a rate that holds, and goes up again.
     #[tokio::test]
-    async fn no_rate_holds_of_a_system_that_breaks_a_safety_property_at_a_higher_one() {
+    async fn safety_violation_at_a_higher_rate_invalidates_lower_rates() {
         let measured = Cell::new(0_usize);
         let measure = async |plan: Plan| {
             let mut run = good();

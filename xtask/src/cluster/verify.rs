@@ -70,7 +70,7 @@ mod tests {
     use bench::report::json::{Recovery, Report};
 
     #[test]
-    fn a_run_that_broke_its_guarantee_publishes_no_numbers() {
+    fn run_that_violated_its_guarantee_publishes_no_figures() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
         let run = &mut report.runs[0];

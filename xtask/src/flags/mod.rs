@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn help_lists_what_is_built_and_nothing_else() {
+    fn help_lists_exactly_the_built_commands() {
         let (text, error) = parse("--help").expect_err("help is not a command");
         assert!(!error);
         let listed: Vec<_> = text

@@ -260,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn the_nth_sync_fails_and_those_after_it_lie() {
+    fn nth_sync_fails_and_later_syncs_falsely_succeed() {
         let mut state = armed("eio 3");
         let failed: Vec<_> = (0..5).map(|_| state.sync()).collect();
         assert_eq!(failed, [false, false, true, false, false]);
     }
 
     #[test]
-    fn the_nth_write_is_cut_short_and_finds_no_room_until_there_is_some() {
+    fn nth_write_is_partial_and_the_disk_stays_full_until_freed() {
         let mut state = armed("enospc 2");
         assert_eq!(state.write(10), Write::Whole);
         assert_eq!(state.write(10), Write::Part(5));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_is_ended_before_it_struck_says_so() {
+    fn fault_that_ends_before_taking_effect_is_reported() {
         for command in ["eio 2", "enospc 2"] {
             let mut state = armed(command);
             state.sync();
@@ -298,13 +298,13 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_arrives_by_half_and_a_lost_one_not_at_all() {
+    fn torn_write_stores_half_and_lost_write_stores_nothing() {
         assert_eq!(armed("torn").write(10), Write::Last(5));
         assert_eq!(armed("lost").write(10), Write::Last(0));
     }
 
     #[test]
-    fn a_wrong_command_changes_nothing_and_is_named() {
+    fn invalid_command_is_named_and_changes_nothing() {
         let mut state = armed("slow 20ms");
         for wrong in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
             assert!(state.command(wrong).is_err(), "{wrong}");

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_title_that_no_table_has_is_refused_and_reproduces_nothing() {
+    fn unknown_title_is_rejected_and_reproduces_nothing() {
         let only = "no such table".to_owned();
         let error = command(&ReproduceFlags { only }).expect_err("there is none");
         assert!(error.is::<crate::exit_status::Refusal>());
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_in_docs_is_what_is_measured_and_no_row_fails() {
+    fn page_in_docs_matches_the_measurements_and_no_row_fails() {
         let (page, failed) = page("").expect("everything is measured");
         assert_eq!(failed, Vec::<String>::new());
         let shown =

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_accepts_what_it_says_and_nothing_else() {
+    fn each_rule_accepts_exactly_its_range() {
         let never = f64::INFINITY;
         for (accept, published, agrees, fails) in [
             ("'='", "[4]", 4.2, 5.0),

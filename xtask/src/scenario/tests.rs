@@ -68,7 +68,7 @@ fn a_file_plays_by_its_path_as_people_save_it() {
 }
 
 #[test]
-fn what_does_not_exist_is_refused_with_its_line_and_what_does() {
+fn unknown_name_is_rejected_with_its_line_and_the_known_names() {
     for (line, known) in [
         ("hold a->b AppendEntries", "Append"),
         ("expect no message AppendEntries from a", "Append"),
@@ -83,7 +83,7 @@ fn what_does_not_exist_is_refused_with_its_line_and_what_does() {
 }
 
 #[test]
-fn a_step_in_other_words_is_answered_with_an_example() {
+fn misworded_step_is_rejected_with_an_example() {
     let register = "algorithm paxos\nnodes 3\n";
     for (begins, line, example) in [
         (register, "propose a X", "write `propose a k@1 X`"),
@@ -221,7 +221,7 @@ fn a_cut_link_loses_and_a_paused_node_catches_up() {
 }
 
 #[test]
-fn an_older_answer_is_not_that_of_the_last_read() {
+fn older_response_is_not_attributed_to_the_last_read() {
     let begins = "algorithm raft\nnodes 3\nelect a\npropose a X\nuntil converged\nread a\n";
     let answered = format!("{begins}until read X at a\n");
     for (begins, more) in [

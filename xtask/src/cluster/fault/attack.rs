@@ -57,7 +57,7 @@ pub(super) struct Attack {
     _attackers: JoinSet<()>,
 }
 
-/// What one attacker needs to connect.
+/// The connection parameters of one attacker.
 #[derive(Clone)]
 struct Attacker {
     address: SocketAddr,
@@ -106,7 +106,7 @@ impl Attack {
         })
     }
 
-    /// Stops the attackers, and reports what the node did.
+    /// Stops the attackers, and reports how the node reacted.
     ///
     /// # Errors
     /// If the node has rejected none of them.
@@ -251,7 +251,7 @@ mod tests {
     use consensus_core::fault::FaultFamily;
 
     #[test]
-    fn each_kind_of_attack_is_counted_under_names_of_its_own() {
+    fn each_kind_of_attack_has_its_own_counters() {
         for (text, name) in [
             ("badcert:2/untrusted", "handshake_failed"),
             ("badcert:2/expired", "handshake_failed"),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_told_at_both_ends_and_healed_at_both() {
+    fn cut_and_heal_are_sent_to_both_ends() {
         let mut cuts = Cuts::default();
         assert_eq!(
             shown(&cuts.begin(0, between(NodeId(1), NodeId(3)))),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_heals_nothing_that_another_still_cuts() {
+    fn ending_a_fault_does_not_heal_links_that_another_cuts() {
         let mut cuts = Cuts::default();
         cuts.begin(0, around(NodeId(2), 3, &[Direction::In]));
         assert_eq!(
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_node_is_told_its_own_cuts() {
+    fn restarted_node_receives_its_cuts() {
         let mut cuts = Cuts::default();
         cuts.begin(0, between(NodeId(1), NodeId(2)));
         assert_eq!(shown(&cuts.at(NodeId(2))), ["2: cut 1 out", "2: cut 1 in"]);

@@ -84,7 +84,7 @@ impl FaultInjector {
         &self.schedule.faults
     }
 
-    /// The beginning and end of all faults, in the order of time.
+    /// The start and end of every fault, in chronological order.
     pub(crate) fn moments(&self) -> Vec<Moment> {
         self.schedule.moments.clone()
     }
@@ -459,7 +459,7 @@ async fn elected(nodes: &Nodes) -> Option<NodeId> {
     }
 }
 
-/// The report of a fault of which only the specification is known.
+/// The report of a fault, built from its specification alone.
 pub(super) fn spec_report(spec: &FaultSpec, at: Duration) -> FaultReport {
     FaultReport {
         kind: spec.fault.kind().word().to_owned(),
@@ -491,7 +491,7 @@ mod tests {
 
     /// A change to many groups can outlast the clients, and delays the next fault.
     #[tokio::test]
-    async fn a_fault_that_would_strike_after_the_measured_time_is_missed() {
+    async fn fault_scheduled_after_the_window_is_missed() {
         let flags = ClusterFlags::of("--duration 2 --fault kill:1@1s").expect("these are flags");
         let plans = plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
         let catalogue = Catalogue::of::<Shipped>();

@@ -7,7 +7,7 @@ use consensus_core::{NodeId, fault::Target, sorted::SortedMap};
 pub(crate) struct Roles {
     /// Number of nodes, including those that are down.
     pub(crate) nodes: u16,
-    /// Nodes that run.
+    /// Running nodes.
     pub(crate) alive: Vec<NodeId>,
     /// The leader or coordinator, as the nodes report.
     pub(crate) leader: Option<NodeId>,
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_mean_who_has_them_now() {
+    fn role_resolves_to_its_current_holder() {
         let led = roles(Some(1));
         assert_eq!(led.resolve(Target::Leader), Ok(vec![NodeId(1)]));
         assert_eq!(led.resolve(Target::Coordinator), Ok(vec![NodeId(1)]));
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_finds_who_was_killed_in_that_role() {
+    fn restart_by_role_finds_the_node_killed_in_that_role() {
         let mut targets = KilledTargets::default();
         targets.killed(Target::Leader, &[NodeId(3)]);
         assert_eq!(targets.restart(Target::Leader), [NodeId(3)]);

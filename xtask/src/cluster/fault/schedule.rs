@@ -42,7 +42,7 @@ impl Moment {
 pub(crate) struct Schedule {
     /// In the order in which they were given.
     pub(crate) faults: Vec<FaultSpec>,
-    /// In the order of time.
+    /// In chronological order.
     pub(crate) moments: Vec<Moment>,
 }
 
@@ -177,7 +177,7 @@ fn moment(when: When) -> Duration {
     }
 }
 
-/// Whether the nodes and the moment exist.
+/// Checks that the fault's nodes exist and that its time is within the run.
 fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> {
     let both = match spec.fault {
         Fault::Cut(a, b) => [Some(a), Some(b)],
@@ -203,7 +203,8 @@ fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> 
     Ok(())
 }
 
-/// Whether this machine can inject the fault into real processes; otherwise what is missing.
+/// Checks that this machine can inject the fault into real processes. The error names the missing
+/// capability.
 fn possible(fault: &Fault) -> Result<(), String> {
     match fault.family() {
         FaultFamily::Clock => Err(format!(
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_in_the_order_of_time_and_healing_comes_first() {
+    fn moments_are_chronological_and_healing_comes_first() {
         let schedule = schedule(&["isolate:2@3s+2s", "kill:leader@1s", "isolate:2@5s"])
             .expect("all can be done");
         let moments: Vec<_> = schedule
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_says_why() {
+    fn unsupported_fault_is_rejected_with_a_reason() {
         for (texts, why) in [
             (&["explode:2"][..], "explode"),
             (&["kill:4@1s"], "there are 3 nodes"),
@@ -282,13 +283,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_may_be_struck_and_let_go() {
+    fn joining_node_can_be_faulted_and_removed() {
         let schedule = schedule(&["add:4@1s", "kill:4@2s", "remove:4@3s"]).expect("it can be done");
         assert_eq!(schedule.last_added(), 4);
     }
 
     #[test]
-    fn one_node_alone_has_no_follower() {
+    fn single_node_has_no_follower() {
         let error = Schedule::new(&["kill:follower@1s".to_owned()], 1, Duration::from_secs(8));
         assert!(error.is_err());
     }

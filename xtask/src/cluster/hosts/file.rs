@@ -36,7 +36,7 @@ pub(crate) struct Spec {
 /// Reads the file, or the list when there is no such file.
 ///
 /// # Errors
-/// A refusal that names file, line and what is wrong with it.
+/// A refusal that names the file, the line and the cause.
 pub(crate) fn read(given: &Path) -> anyhow::Result<Vec<Spec>> {
     let list = given.to_str().filter(|list| list.contains(','));
     if let Some(list) = list.filter(|_| !given.exists()) {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_an_address_and_what_differs() {
+    fn line_is_an_address_with_optional_overrides() {
         let text = "# mine\n10.0.0.1\n\n10.0.0.2 ssh=me@db2 folder=/data # fast\n";
         let hosts = parse(text, names).expect("it is good");
         assert_eq!(
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn host_names_are_resolved_and_handed_to_ssh_as_they_are() {
+    fn host_names_are_resolved_but_passed_to_ssh_unchanged() {
         for hosts in [
             parse("db1\ndb2.example.org", names),
             parse_list("db1, db2.example.org,", names),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
+    fn error_names_its_line() {
         for (text, says) in [
             ("", "it names no host"),
             ("10.0.0.1\ndb9", "line 2: no address is known for `db9`"),

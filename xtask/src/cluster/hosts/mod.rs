@@ -35,7 +35,7 @@ pub(crate) const SAME_HOST: &str = "same host";
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hosts(Vec<Arc<Host>>);
 
-/// One machine that has everything for a node except its configuration.
+/// A machine that is ready to run a node, given a configuration.
 #[derive(Debug)]
 pub(crate) struct Host {
     spec: Spec,
@@ -53,7 +53,7 @@ impl Hosts {
     /// given.
     ///
     /// # Errors
-    /// A refusal that names the machine and what it lacks.
+    /// A refusal that names the machine and the missing prerequisite.
     pub(crate) async fn open(
         specs: &[Spec],
         ssh: &str,
@@ -210,7 +210,7 @@ impl Host {
         })
     }
 
-    /// Whether nodes keep their files in memory there, as far as the machine says.
+    /// Whether the machine reports that the nodes' directory is in memory.
     async fn is_in_memory(&self) -> bool {
         let script = format!("stat -f -c %t {}", self.base);
         let system = self.shell.ask(&script).await.unwrap_or_default();
@@ -340,7 +340,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_works_on_this_machine_alone_is_refused_for_others() {
+    fn local_only_faults_are_rejected_for_remote_hosts() {
         let specs = read(Path::new("10.0.0.1,10.0.0.2")).expect("two addresses");
         for fault in ["badcert:2/expired@1s", "garbage:2@1s", "rot:2@1s"] {
             let faults = Schedule::new(&[fault.to_owned()], 3, Duration::from_secs(5));

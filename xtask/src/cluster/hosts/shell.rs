@@ -111,7 +111,7 @@ impl Connection {
         while let Some(order) = inbox.recv().await {
             let done = match timeout(TIMEOUT, self.execute(&order.script)).await {
                 Ok(done) => done,
-                // Later output would be taken for that of the next script.
+                // Later output would be mistaken for that of the next script.
                 Err(_) => Err(anyhow!("no response within {} s", TIMEOUT.as_secs())),
             };
             match (done, order.answer) {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_shell_that_is_gone_says_why() {
+    async fn lost_shell_reports_the_reason() {
         // The shells end with it.
         let shells = OpenShells::default();
         let shell = shell(PLAIN, &shells).await;
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_for_shells_sees_what_they_do_at_their_end() {
+    async fn waiting_for_shells_includes_their_cleanup() {
         let temporary = tempfile::tempdir().expect("a temporary directory");
         let file = temporary.path().join("shell");
         let shells = OpenShells::default();

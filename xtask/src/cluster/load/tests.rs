@@ -24,19 +24,19 @@ use tokio::time::Instant;
 
 /// A simulated node's reaction to every call.
 #[derive(Clone, Copy)]
-enum Does {
+enum Behaviour {
     Answer,
-    /// Answers with bytes that are no result.
+    /// Responds with bytes that are not a valid result.
     Noise,
-    /// Answers reads of accounts.
+    /// Serves reads of accounts.
     Accounts,
-    /// The same, but those of this number are locked.
+    /// Like `Accounts`, but the accounts with this number are locked.
     Locked(u64),
     /// Aborts every transfer for this reason.
     Abort(&'static str),
-    /// Keeps what is written.
+    /// Stores the written values.
     Store,
-    /// Acknowledges every write, and keeps none.
+    /// Acknowledges every write, and stores none.
     Forget,
     Slow,
     /// Responds after one second.
@@ -57,7 +57,7 @@ struct Seen {
     shortest: Option<Duration>,
 }
 
-struct Nodes(Vec<Does>, Stored, Mutex<Seen>);
+struct Nodes(Vec<Behaviour>, Stored, Mutex<Seen>);
 
 impl Nodes {
     /// Executes an operation. Versions count all writes.
@@ -97,10 +97,10 @@ impl Caller for Nodes {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         match self.0[usize::from(replica.node.0) - 1] {
-            does @ (Does::Answer | Does::Slow | Does::VerySlow) => {
+            does @ (Behaviour::Answer | Behaviour::Slow | Behaviour::VerySlow) => {
                 let ms = match does {
-                    Does::VerySlow => 1_000,
-                    Does::Slow => 20,
+                    Behaviour::VerySlow => 1_000,
+                    Behaviour::Slow => 20,
                     _ => 1,
                 };
                 tokio::time::sleep(Duration::from_millis(ms)).await;
@@ -109,16 +109,16 @@ impl Caller for Nodes {
                     version: Version(1),
                 })))
             }
-            Does::Noise => {
+            Behaviour::Noise => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 Ok(Answer::Done(Bytes::from_static(b"\xff")))
             }
-            Does::Accounts => {
+            Behaviour::Accounts => {
                 let items = vec![sharded::Item::default()];
                 let values = sharded::Outcome::Values { items };
                 Ok(Answer::Done(kv::encode(&values)))
             }
-            Does::Locked(number) => {
+            Behaviour::Locked(number) => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 let read = sharded::Operation::decode(body).expect("it is an operation");
                 let sharded::Operation::Read { keys } = read else {
@@ -131,7 +131,7 @@ impl Caller for Nodes {
                 let values = sharded::Outcome::Values { items };
                 Ok(Answer::Done(kv::encode(&values)))
             }
-            Does::Abort(reason) => {
+            Behaviour::Abort(reason) => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 let aborted = bank::Outcome::Aborted {
                     transaction: Transaction {
@@ -143,7 +143,7 @@ impl Caller for Nodes {
                 };
                 Ok(Answer::Done(kv::encode(&aborted)))
             }
-            does @ (Does::Store | Does::Forget) => {
+            does @ (Behaviour::Store | Behaviour::Forget) => {
                 let seen = || self.2.lock().expect("nobody has panicked");
                 {
                     let mut seen = seen();
@@ -153,15 +153,15 @@ impl Caller for Nodes {
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 seen().under_way -= 1;
-                let outcome = self.carry_out(body, matches!(does, Does::Store));
+                let outcome = self.carry_out(body, matches!(does, Behaviour::Store));
                 Ok(Answer::Done(kv::encode(&outcome)))
             }
-            Does::Silence => {
+            Behaviour::Silence => {
                 tokio::time::sleep(timeout).await;
                 Err(CallError::Timeout)
             }
-            Does::Refuse(refusal) => Ok(Answer::Refused(refusal)),
-            Does::Gone => Err(CallError::Unreachable {
+            Behaviour::Refuse(refusal) => Ok(Answer::Refused(refusal)),
+            Behaviour::Gone => Err(CallError::Unreachable {
                 node: replica.node,
                 reason: "gone".to_owned(),
             }),
@@ -169,7 +169,7 @@ impl Caller for Nodes {
     }
 }
 
-fn load(contract: Contract, nodes: Vec<Does>, rate: Option<f64>) -> Arc<Load<Nodes>> {
+fn load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc<Load<Nodes>> {
     let window = Window {
         warmup: Duration::from_millis(20),
         measured: Duration::from_millis(200),
@@ -193,10 +193,10 @@ fn load(contract: Contract, nodes: Vec<Does>, rate: Option<f64>) -> Arc<Load<Nod
     })
 }
 
-async fn run(nodes: Vec<Does>, rate: Option<f64>) -> (ClientRecords, NodeId) {
+async fn run(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, NodeId) {
     let mut load = load(Contract::Register, nodes, rate);
     if rate.is_some() {
-        // A thread keeps the pace in real time, and the machine may be busy.
+        // A thread paces the load in real time, and the machine may be busy.
         let ours = Arc::get_mut(&mut load).expect("it is ours");
         ours.window.timeout = Duration::from_secs(10);
     }
@@ -212,7 +212,7 @@ async fn run(nodes: Vec<Does>, rate: Option<f64>) -> (ClientRecords, NodeId) {
 
 #[tokio::test(start_paused = true)]
 async fn every_operation_is_recorded_and_in_the_history() {
-    let (records, _) = run(vec![Does::Answer], None).await;
+    let (records, _) = run(vec![Behaviour::Answer], None).await;
     let measured = records.recorder().measured();
     assert!(measured.counts.done > 0);
     assert_eq!(measured.lost, 0);
@@ -222,19 +222,19 @@ async fn every_operation_is_recorded_and_in_the_history() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_are_no_results_do_not_pass_the_check() {
-    let (records, _) = run(vec![Does::Answer], None).await;
+async fn malformed_responses_fail_the_check() {
+    let (records, _) = run(vec![Behaviour::Answer], None).await;
     assert_eq!(records.unreadable(), None);
-    let (records, _) = run(vec![Does::Noise], None).await;
+    let (records, _) = run(vec![Behaviour::Noise], None).await;
     let check = verify::judge(&records, None).expect("it was asked for");
     assert!(check.is_broken(), "{check:?}");
     assert!(check.detail.contains("are no results"), "{check:?}");
 }
 
-/// The clients only write, so nothing contradicts itself before a client reads.
+/// The clients only write, so the loss shows only in the reads after the load.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
-    for (does, is_safe) in [(Does::Store, true), (Does::Forget, false)] {
+    for (does, is_safe) in [(Behaviour::Store, true), (Behaviour::Forget, false)] {
         let load = load(Contract::Register, vec![does], None);
         let clients = clients(&load).await.expect("the workload is good");
         let running = start(&load, clients).expect("it can be run");
@@ -258,7 +258,11 @@ async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
 
 #[tokio::test]
 async fn keys_that_cannot_be_read_after_the_load_are_counted() {
-    let load = load(Contract::Register, vec![Does::Refuse(Refusal::Busy)], None);
+    let load = load(
+        Contract::Register,
+        vec![Behaviour::Refuse(Refusal::Busy)],
+        None,
+    );
     let unread = async || {
         let unread = read_written(&load, Duration::ZERO, |_, _| {}).await;
         unread.expect("the workload is good")
@@ -288,7 +292,7 @@ async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
         (16, 4, second, 128, 2 * second),
         (16, 300, 20 * second, 300, 5 * second),
     ] {
-        let mut load = load(Contract::ReplicatedLog, vec![Does::Store], None);
+        let mut load = load(Contract::ReplicatedLog, vec![Behaviour::Store], None);
         let ours = Arc::get_mut(&mut load).expect("it is ours");
         (ours.workload.payload, ours.clients) = (payload, clients);
         ours.window.timeout = timeout;
@@ -307,11 +311,11 @@ async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
     }
 }
 
-/// It was certain after some seconds, and took three minutes for each algorithm.
+/// Regression test: the failure was certain after seconds, but took three minutes per algorithm.
 #[tokio::test(start_paused = true)]
 async fn more_keys_than_can_be_written_in_time_end_a_run_early() {
     for (keys, is_enough) in [(40_000, true), (100_000_000, false)] {
-        let mut load = load(Contract::Register, vec![Does::VerySlow], None);
+        let mut load = load(Contract::Register, vec![Behaviour::VerySlow], None);
         let ours = Arc::get_mut(&mut load).expect("it is ours");
         ours.workload.keys = keys;
         let began = Instant::now();
@@ -325,10 +329,10 @@ async fn more_keys_than_can_be_written_in_time_end_a_run_early() {
     }
 }
 
-/// The reads after the load show the order of the changes, and not when each took effect.
+/// The reads after the load show the order of the changes, but not when each took effect.
 #[tokio::test]
-async fn transactions_that_nobody_read_during_the_load_are_unchecked() {
-    let mut load = load(Contract::AtomicCommit, vec![Does::Accounts], None);
+async fn transactions_without_concurrent_reads_are_unchecked() {
+    let mut load = load(Contract::AtomicCommit, vec![Behaviour::Accounts], None);
     Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(2, 1);
     assert_eq!(unobserved(&load), None, "nothing was changed");
     let change = load.client(1).expect("the workload is good").write_to(7);
@@ -342,15 +346,21 @@ async fn transactions_that_nobody_read_during_the_load_are_unchecked() {
     assert_eq!(unobserved(&load), None, "now there are");
 }
 
-/// With a dead majority each of thousands of accounts was waited for.
+/// Regression test: with a dead majority, the check waited for each of thousands of accounts.
 #[tokio::test(start_paused = true)]
-async fn accounts_at_shards_that_are_silent_are_not_all_waited_for() {
+async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
     let within = Duration::from_secs(10);
     for (does, unread) in [
-        (Does::Silence, Some("the accounts of 400 of 400 numbers")),
-        (Does::Gone, Some("the accounts of 400 of 400 numbers")),
-        (Does::Locked(7), Some("the accounts of 1 of 400 numbers")),
-        (Does::Accounts, None),
+        (
+            Behaviour::Silence,
+            Some("the accounts of 400 of 400 numbers"),
+        ),
+        (Behaviour::Gone, Some("the accounts of 400 of 400 numbers")),
+        (
+            Behaviour::Locked(7),
+            Some("the accounts of 1 of 400 numbers"),
+        ),
+        (Behaviour::Accounts, None),
     ] {
         let mut load = load(Contract::AtomicCommit, vec![does; 3], None);
         Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(4, 3);
@@ -373,7 +383,7 @@ async fn accounts_at_shards_that_are_silent_are_not_all_waited_for() {
 #[tokio::test(start_paused = true)]
 async fn transfers_that_are_aborted_because_a_node_is_silent_do_not_end_an_outage() {
     for (reason, is_over) in [("timeout: node 2 has not voted", false), ("locked", true)] {
-        let mut load = load(Contract::AtomicCommit, vec![Does::Abort(reason)], None);
+        let mut load = load(Contract::AtomicCommit, vec![Behaviour::Abort(reason)], None);
         let outages = Outages::new(1, 1);
         outages.begins(0, Duration::from_millis(10));
         outages.done(0, Duration::from_millis(11), Duration::from_millis(12));
@@ -388,7 +398,7 @@ async fn transfers_that_are_aborted_because_a_node_is_silent_do_not_end_an_outag
 
 #[tokio::test(start_paused = true)]
 async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
-    let load = load(Contract::AtomicCommit, vec![Does::Silence], None);
+    let load = load(Contract::AtomicCommit, vec![Behaviour::Silence], None);
     let clients = clients(&load).await.expect("the workload is good");
     let running = start(&load, clients).expect("it can be run");
     running.join_all().await;
@@ -402,8 +412,9 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
 
 #[tokio::test(start_paused = true)]
 async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
-    let not_leader = Does::Refuse(Refusal::NotLeader(Some(NodeId(3))));
-    let (records, preferred) = run(vec![not_leader, Does::Gone, Does::Answer], None).await;
+    let not_leader = Behaviour::Refuse(Refusal::NotLeader(Some(NodeId(3))));
+    let (records, preferred) =
+        run(vec![not_leader, Behaviour::Gone, Behaviour::Answer], None).await;
     let measured = records.recorder().measured();
     assert_eq!(preferred, NodeId(3));
     assert_eq!((measured.counts.failed, measured.counts.timeouts), (0, 0));
@@ -412,7 +423,7 @@ async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_node_costs_each_client_one_unknown_operation() {
-    let (records, preferred) = run(vec![Does::Silence, Does::Answer], None).await;
+    let (records, preferred) = run(vec![Behaviour::Silence, Behaviour::Answer], None).await;
     let history = records.history().expect("it was asked for");
     let unknown = history
         .iter()
@@ -424,8 +435,8 @@ async fn a_silent_node_costs_each_client_one_unknown_operation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_refused_all_the_time_has_failed_and_is_not_in_the_history() {
-    let (records, _) = run(vec![Does::Refuse(Refusal::Busy)], None).await;
+async fn operation_that_is_always_rejected_fails_and_is_not_in_the_history() {
+    let (records, _) = run(vec![Behaviour::Refuse(Refusal::Busy)], None).await;
     let measured = records.recorder().measured();
     assert!(measured.counts.failed > 0);
     assert_eq!((measured.counts.done, measured.counts.timeouts), (0, 0));
@@ -434,7 +445,7 @@ async fn what_is_refused_all_the_time_has_failed_and_is_not_in_the_history() {
 
 #[tokio::test]
 async fn an_open_loop_drains_and_loses_nothing() {
-    let (records, _) = run(vec![Does::Answer], Some(500.0)).await;
+    let (records, _) = run(vec![Behaviour::Answer], Some(500.0)).await;
     let measured = records.recorder().measured();
     assert_eq!(measured.lost, 0);
     // 100 are expected in the window; six standard deviations of a Poisson count are 60.
@@ -444,7 +455,7 @@ async fn an_open_loop_drains_and_loses_nothing() {
 #[tokio::test]
 async fn an_open_loop_counts_the_wait_for_a_free_client() {
     // Four clients that need 20 ms each can serve 200 operations per second, but 300 are requested.
-    let (records, _) = run(vec![Does::Slow], Some(300.0)).await;
+    let (records, _) = run(vec![Behaviour::Slow], Some(300.0)).await;
     let measured = records.recorder().measured();
     assert_eq!(measured.lost, 0);
     assert!(
@@ -453,11 +464,11 @@ async fn an_open_loop_counts_the_wait_for_a_free_client() {
     );
 }
 
-/// What waited for a free client used to fill the memory.
+/// Regression test: operations that waited for an idle client used to exhaust memory.
 #[tokio::test]
 async fn an_open_loop_that_is_far_too_fast_for_its_clients_ends() {
     for (rate, keeps_up) in [(300.0, true), (1e9, false)] {
-        let mut load = load(Contract::Register, vec![Does::Slow], Some(rate));
+        let mut load = load(Contract::Register, vec![Behaviour::Slow], Some(rate));
         Arc::get_mut(&mut load).expect("it is ours").backlog = Backlog::of(1_000);
         let clients = clients(&load).await.expect("the workload is good");
         let running = start(&load, clients).expect("it can be run");
@@ -470,7 +481,7 @@ async fn an_open_loop_that_is_far_too_fast_for_its_clients_ends() {
     }
 }
 
-/// They write whatever the share of reads is, so every one of them carries the payload.
+/// Transfers write regardless of the read ratio, so each one carries the payload.
 #[test]
 fn transfers_carry_the_payload_in_a_run_of_reads() {
     let workload = Workload {

@@ -58,8 +58,8 @@ struct Measured {
     round_trips_us: Option<BTreeMap<String, u64>>,
 }
 
-/// Polls the nodes that were not yet connected to all `others`. A nearby node answers every ping
-/// before it has reached a distant one.
+/// Polls the nodes that were not yet connected to all `others`. A nearby node responds to every
+/// ping before it has connected to a distant one.
 async fn ask_again(
     known: &mut [(NodeId, Distance)],
     others: usize,

@@ -50,7 +50,7 @@ mod tests {
 
     /// Querying this node panics.
     #[tokio::test]
-    async fn a_stopped_node_is_not_asked_who_leads() {
+    async fn stopped_node_is_not_asked_for_the_leader() {
         let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
         nodes.stopped.insert(NodeId(1), Vec::new());
         assert_eq!(nodes.alive(), [NodeId(1)]);
@@ -59,7 +59,7 @@ mod tests {
 
     /// Its clients wait for the same round trip, so it writes less than once per second.
     #[tokio::test]
-    async fn a_node_with_long_links_has_time_for_the_write_that_ends_it() {
+    async fn node_with_long_links_has_time_to_reach_its_fatal_write() {
         let mut program = Command::new("sh");
         program.args(["-c", "sleep 1.2"]);
         let mut nodes = Nodes::of(program, Duration::from_secs(60));
@@ -69,7 +69,7 @@ mod tests {
 
     /// Once the first node is dead, the other has nothing to write until an election, if ever.
     #[tokio::test]
-    async fn a_power_loss_that_has_ended_one_node_does_not_wait_for_idle_ones() {
+    async fn power_loss_does_not_wait_for_idle_nodes_after_the_first_crash() {
         let mut nodes = Nodes::of(Command::new("true"), Duration::from_secs(60));
         let mut idle = Command::new("sh");
         idle.args(["-c", "exec sleep 20"]);

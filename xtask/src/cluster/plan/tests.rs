@@ -62,7 +62,7 @@ fn each_number_of_clients_is_measured_in_turn_and_the_baselines_with_the_largest
 }
 
 #[test]
-fn a_fault_turns_the_check_on_and_spares_the_baselines() {
+fn fault_enables_the_check_and_does_not_apply_to_baselines() {
     let plans = plans(
         &flags("--fault kill:1@1s --link delay=1ms"),
         &["a"],
@@ -77,7 +77,7 @@ fn a_fault_turns_the_check_on_and_spares_the_baselines() {
 }
 
 #[test]
-fn a_node_that_keeps_nothing_is_not_restarted() {
+fn node_without_durable_state_is_not_restarted() {
     for fault in ["kill:1@1s+1s", "kill:1@1s --fault restart:1@2s"] {
         let flags = flags(&format!("--durability memory --fault {fault}"));
         assert!(plans(&flags, &["a"], &[], &[], 7).is_err(), "{fault}");
@@ -103,20 +103,20 @@ fn clients_wait_longer_where_links_are_long_unless_told_otherwise() {
 }
 
 #[test]
-fn an_election_timeout_is_for_those_that_elect() {
+fn election_timeout_applies_only_to_algorithms_with_elections() {
     let flags = flags("--election-timeout 2s");
     let plans = |names: &[&'static str]| plans(&flags, names, &[], &[], 7);
     let both = plans(&["paxos", "raft"]).expect("raft elects");
     let given: Vec<_> = both.iter().map(|plan| plan.election_timeout).collect();
     assert_eq!(given, [None, Some(Duration::from_secs(2))]);
-    // New nodes wait for a leader before one of them becomes it.
+    // New nodes wait for an election timeout before one becomes leader.
     let waits = |plan: &Plan| plan.startup_timeout(Duration::ZERO);
     assert!(waits(&both[1]) >= waits(&both[0]) + 2 * Duration::from_secs(2));
     assert!(plans(&["paxos"]).is_err());
 }
 
 #[test]
-fn groups_are_for_replicated_logs_and_spare_the_baselines() {
+fn groups_apply_to_replicated_logs_and_not_to_baselines() {
     let contract = |name: &str| match name {
         "raft" => Contract::ReplicatedLog,
         _ => Contract::Register,
