@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_take_ten_rounds_are_soon_waited_for() {
+    fn backoff_soon_covers_responses_that_take_ten_rounds() {
         let mut backoff = Backoff::new(2);
         let mut needless = 0;
         for _ in 0..100 {

@@ -47,9 +47,9 @@ impl Field for Tick {
 /// let led = |term, led| Tick { epoch: Epoch::of_term(term), led };
 /// clock.hear(led(1, 0));
 /// clock.hear(led(1, 300));
-/// clock.hear(led(1, 300)); // said again, because the answer was lost
+/// clock.hear(led(1, 300)); // a retry, because the response was lost
 /// clock.hear(led(2, 0));
-/// clock.hear(led(1, 900)); // by a leader of the past
+/// clock.hear(led(1, 900)); // from a deposed leader
 /// clock.hear(led(2, 50));
 /// assert_eq!(clock.now(), Duration::from_millis(350));
 /// ```
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_twice_or_out_of_order_counts_once() {
+    fn duplicate_or_reordered_tick_counts_once() {
         let ms = Duration::from_millis;
         assert_eq!(hear(&[(1, 0), (1, 5), (1, 5), (1, 3), (1, 9)]), ms(9));
     }

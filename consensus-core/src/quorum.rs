@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duplicate_answer_counts_once_and_a_non_member_never() {
+    fn duplicate_response_counts_once_and_a_non_member_never() {
         let members = members(5);
         let mut tally = Tally::EMPTY;
         assert!(tally.add(&members, NodeId(2)));

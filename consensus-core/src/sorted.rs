@@ -465,7 +465,7 @@ mod tests {
     use alloc::{collections::BTreeMap, vec::Vec};
 
     #[test]
-    fn a_map_does_what_a_tree_does() {
+    fn sorted_map_behaves_like_a_btree_map() {
         let (mut map, mut tree) = (SortedMap::new(), BTreeMap::new());
         // 7 is coprime to 31, so the keys are out of order and each occurs at least twice.
         for step in 0..100_u32 {

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named_with_its_line() {
+    fn invalid_text_is_reported_with_its_line() {
         for (bytes, says) in [
             (&b"a\nb\xe4c"[..], "line 2: byte 0xe4 is not UTF-8"),
             (b"\xff\xfea\0\n\0b", "line 2: damaged UTF-16"),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_word_is_what_people_see_of_it() {
+    fn pasted_word_is_reduced_to_its_visible_text() {
         assert_eq!(
             visible("\u{202a}10.0.0.2\u{200b}:4700\u{feff}"),
             "10.0.0.2:4700"
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_between_plain_quotes_is_left_alone() {
+    fn text_between_plain_quotes_is_unchanged() {
         for (text, same) in [
             ("a = \"it’s “so” \\\" here\u{a0}too\"", None),
             ("a = 'C:\\’'\nb = ‘x’", Some("a = 'C:\\’'\nb = 'x'")),

@@ -43,8 +43,8 @@
 //! let mut replica = Typed(Accounts::default());
 //! // `net_quic::TypedClient` does this encoding and decoding for you.
 //! let body = typed::command::<Accounts>(&Command::Deposit { to: "ann".into(), amount: 5 })?;
-//! # let answer = replica.apply(Index(1), &body);
-//! assert_eq!(typed::reply::<Accounts>(&answer)?, 5);
+//! # let response = replica.apply(Index(1), &body);
+//! assert_eq!(typed::reply::<Accounts>(&response)?, 5);
 //! # Ok(())
 //! # }
 //! ```
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_changes_nothing_and_is_refused_in_words() {
+    fn undecodable_command_changes_nothing_and_is_rejected_with_a_reason() {
         let mut replica = Typed(Store::default());
         for body in [&b""[..], b"\0", b"\0nonsense", b"\x07"] {
             let answer = replica.apply(Index(1), body);
@@ -472,7 +472,7 @@ mod tests {
     /// A client of an older version during an upgrade. If it took the error for a failure, it would
     /// send the command again.
     #[test]
-    fn a_reply_of_a_later_version_does_not_hide_that_the_command_was_carried_out() {
+    fn reply_from_a_later_version_still_shows_that_the_command_was_executed() {
         #[derive(Clone, serde::Serialize, serde::Deserialize)]
         struct Later(Store);
 

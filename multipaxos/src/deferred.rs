@@ -3,7 +3,7 @@
 use crate::node::{MultiPaxos, Role};
 use consensus_core::{Ballot, Effects, Index, NodeId};
 
-/// A peer's request that has not been answered yet.
+/// A peer's request whose response is still pending.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Deferred {
     Fetch { after: Index, through: Index },

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_snapshot_covers_is_let_go_and_nothing_after_it() {
+    fn only_records_covered_by_the_snapshot_are_released() {
         for slots in [1, 7, 32, 64, 100] {
             let mut marks = Marks::default();
             for record in 1..=2_000 {

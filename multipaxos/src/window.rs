@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_overtaken_goes_out_again_and_nothing_else() {
+    fn only_overtaken_slots_are_resent() {
         let mut window = of_ten();
         for slot in [1, 2, 4, 7] {
             window.accepted(Index(slot), Index(slot));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_chosen_is_not_sent_again() {
+    fn chosen_slots_are_not_resent() {
         let mut window = of_ten();
         window.accepted(Index(6), Index(6));
         window.tick(Index(4), true);
@@ -366,7 +366,7 @@ mod tests {
 
     /// The newest accept in flight is for an old slot that has been chosen since.
     #[test]
-    fn what_was_sent_again_does_not_hide_what_is_lost() {
+    fn resent_slots_do_not_hide_lost_ones() {
         let mut window = of_ten();
         window.accepted(Index(2), Index(2));
         window.tick(Index::ZERO, true);
@@ -381,7 +381,7 @@ mod tests {
 
     /// The acceptor's heartbeat responses are lost or late, so nothing is resent.
     #[test]
-    fn what_is_accepted_beyond_a_gap_is_kept_as_one() {
+    fn slots_accepted_beyond_a_gap_are_kept_as_one_range() {
         let mut window = of_ten();
         for slot in [2, 3, 5, 4, 4, 9, 8, 10, 7] {
             window.accepted(Index(slot), Index(slot));

@@ -377,9 +377,10 @@ impl ClusterDir {
         Ok(started)
     }
 
-    /// Starts a node for transactions over several resources, such as databases. `resource` is what takes part here, or
-    /// [`NoResource`](consensus_core::service::external::NoResource) at a node that only coordinates. Clients begin transactions by
-    /// [`Client::transactions`]. To replicate a state machine instead, use [`start`](Self::start).
+    /// Starts a node for transactions over several resources, such as databases. `resource` is this
+    /// node's participant, or [`NoResource`](consensus_core::service::external::NoResource) if the
+    /// node only coordinates. Clients begin transactions with [`Client::transactions`]. To
+    /// replicate a state machine instead, use [`start`](Self::start).
     ///
     /// ```no_run
     /// # async fn start<A>(cluster: net_quic::ClusterDir) -> Result<(), Box<dyn std::error::Error>>

@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_the_commit_waits_for_has_the_whole_window() {
+    fn follower_needed_for_the_commit_has_the_whole_window() {
         assert_eq!(straggler(COMMIT.0).pace(COMMIT), usize::MAX);
         assert_eq!(straggler(COMMIT.0 - 1).pace(COMMIT), CATCH_UP_BYTES_MIN);
     }
@@ -488,7 +488,7 @@ mod tests {
 
     /// With a round trip of many heartbeat intervals, nothing is resent before it completes.
     #[test]
-    fn an_append_is_lost_only_when_a_later_heartbeat_is_answered() {
+    fn append_is_lost_only_when_a_later_heartbeat_is_acknowledged() {
         let mut progress = straggler(10);
         progress.sent(Index(11), 1);
         for round in 1..=12 {
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_that_answers_nothing_is_not_sent_more() {
+    fn unresponsive_straggler_is_not_sent_more() {
         let mut progress = straggler(10);
         for _ in 0..20 {
             progress.measure(COMMIT, 1 << 30);

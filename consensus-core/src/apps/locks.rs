@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn no_wait_refuses_whoever_comes_second() {
+    fn no_wait_rejects_the_second_transaction() {
         let (mut locks, mut verdicts) = table(LockPolicy::NoWait);
         locks.acquire(t(1), 1, vec![5], &mut verdicts);
         locks.acquire(t(2), 2, vec![4, 5], &mut verdicts);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_may_be_refused_in_a_row() {
+    fn thousands_may_be_rejected_in_a_row() {
         let (mut locks, mut verdicts) = table(LockPolicy::WaitDie);
         let (wanted, waiting) = (u64::MAX, 10_000);
         locks.acquire(t(waiting), waiting, vec![wanted], &mut verdicts);

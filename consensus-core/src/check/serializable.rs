@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_happened_has_read_nothing() {
+    fn transaction_that_never_executed_has_read_nothing() {
         let unknown = |list: &[u64]| {
             [
                 entry(1, (1, 2), &[1], &[]),

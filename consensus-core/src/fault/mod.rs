@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_specification_reads_back_what_it_prints() {
+    fn every_specification_round_trips_through_its_text() {
         for text in [
             "drop:5%",
             "dup:0.25%",
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_word_is_answered_with_the_right_ones() {
+    fn unknown_word_is_rejected_with_the_valid_ones() {
         let says = |text: &str, part: &str| {
             let error = text.parse::<FaultSpec>().expect_err(text).to_string();
             assert!(error.contains(part), "{text}: {error}");

@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_and_compaction_keep_exactly_what_lies_between() {
+    fn truncation_and_compaction_keep_exactly_the_entries_between() {
         for cut in 0..=6u64 {
             for keep in cut..=6u64 {
                 let mut tail = tail(&[(1, &["1", "2", "3"]), (2, &["4"]), (3, &["5", "6"])]);

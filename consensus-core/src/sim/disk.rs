@@ -188,7 +188,7 @@ impl Disk {
 
     /// Deletes whole segments, of `segment` records each, that precede `before`.
     pub(crate) fn release(&mut self, before: Lsn, segment: u64) {
-        // Never beyond what is synced: a release waits in the gate until then.
+        // Never release beyond the synced LSN: the gate holds a release until then.
         let before = before.0.min(self.synced + 1);
         while self.first + segment <= before {
             self.first += segment;

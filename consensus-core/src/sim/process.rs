@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_skewed_clock_is_read_back_at_the_moment_it_was_asked_for() {
+    fn skewed_clock_converts_back_to_the_requested_time() {
         for rate in [950_000, 1_000_000, 1_050_001, 3] {
             let mut clock = Clock::started(1_000);
             clock.skew(5_000, rate);

@@ -38,7 +38,7 @@ pub struct Settings {
     pub trace: bool,
     /// The longest that the safety phase may take, in virtual time.
     pub safety: Duration,
-    /// How long the healed core may take, in virtual time, to complete the operations that it gets.
+    /// The time limit, in virtual time, for the healed core to complete its operations.
     pub liveness: Duration,
 }
 
@@ -66,7 +66,7 @@ pub struct Outcome {
     pub drawn: String,
     /// Steps of the world.
     pub events: u64,
-    /// Equal exactly when two runs took the same steps.
+    /// A hash of all steps, to check that two runs took the same ones.
     pub trace_hash: u64,
     /// Operations that ended, with a result or an unknown outcome.
     pub operations: u64,

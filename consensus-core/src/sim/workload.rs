@@ -242,7 +242,7 @@ mod tests {
 
     /// If it were treated as unknown, such a response would never fail the check.
     #[test]
-    fn an_answer_that_is_no_result_is_a_violation() {
+    fn malformed_response_is_a_violation() {
         let violation = judged(&Answer::Done(Bytes::from_static(b"\xff"))).expect_err("noise");
         assert!(violation.detail.contains("client 0 asks"), "{violation}");
         assert_eq!(judged(&Answer::Unknown), Ok(()));

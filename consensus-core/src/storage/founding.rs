@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn file_round_trips() {
         for founders in [founding().founders, Founders::Unknown, Founders::InLog] {
             for protocol in [Some("paxos".to_owned()), Some("My Log".to_owned()), None] {
                 let written = Founding {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_named_and_other_lines_are_refused() {
+    fn newer_format_is_named_and_unknown_lines_are_rejected() {
         assert_eq!(Founding::parse("format 2\nsomething new\n"), Err(Some(2)));
         for text in ["raft", "format 1\nfounders 1 x\n", "format 1\ndisk 1\n"] {
             assert_eq!(Founding::parse(text), Err(None), "{text}");

@@ -152,7 +152,7 @@ pub trait Completion: Send + 'static {
     }
 }
 
-/// A disk, from the driver's side. Dropping it writes and syncs what is pending and seals the log.
+/// A disk, from the driver's side. Dropping it writes and syncs pending records and seals the log.
 pub trait Disk: Send + 'static {
     /// Queues records in order, without blocking.
     fn append(&mut self, append: Append);

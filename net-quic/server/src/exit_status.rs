@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_that_its_error_repeats_is_said_once() {
+    fn cause_repeated_by_its_error_is_printed_once() {
         #[derive(Debug)]
         struct Repeats(std::io::Error);
         impl fmt::Display for Repeats {

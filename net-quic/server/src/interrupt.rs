@@ -144,7 +144,7 @@ pub fn emulate_default_actions() -> anyhow::Result<Option<Runtime>> {
     Ok(Some(runtime))
 }
 
-/// SIGHUP as a request to reload. A request that arrives while nobody waits is kept.
+/// SIGHUP as a request to reload. A request that arrives while no task is waiting is kept.
 pub struct ReloadRequests {
     hangup: Signal,
     _runtime: Runtime,

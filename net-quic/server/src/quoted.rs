@@ -1,14 +1,14 @@
-//! Words of commands that are printed for an operator to paste into a shell.
+//! Shell quoting for commands that are printed for an operator to paste.
 
 use std::borrow::Cow;
 
-/// The word as a shell reads it back: in single quotes if it has white space or characters with a meaning there.
+/// Puts a word in single quotes if it contains white space or shell metacharacters.
 pub fn quoted(word: &str) -> Cow<'_, str> {
     let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=,@%+".contains(letter);
     if !word.is_empty() && word.chars().all(is_plain) {
         return Cow::Borrowed(word);
     }
-    // A quote inside ends the quoted part, stands for itself, and opens the next part.
+    // An embedded quote closes the quoted part, is escaped, and opens the next part.
     Cow::Owned(format!("'{}'", word.replace('\'', r"'\''")))
 }
 

@@ -1,4 +1,4 @@
-//! What standard error can show besides plain text.
+//! Terminal capabilities of standard error.
 
 use std::{env, ffi::OsStr, io::IsTerminal as _};
 

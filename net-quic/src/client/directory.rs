@@ -390,7 +390,7 @@ mod tests {
     /// The redirect may have been in flight while the node was elected, and no node reports the
     /// same leader twice.
     #[test]
-    fn an_old_refusal_does_not_depose_a_new_leader() {
+    fn stale_rejection_does_not_depose_a_new_leader() {
         let (leader, node) = (Leader::default(), NodeId(2));
         leader.learn(Epoch::of_term(4), node);
         leader.deposed(node, NodeId(1), Epoch::of_term(3));
@@ -402,7 +402,7 @@ mod tests {
 
     /// Otherwise clients would wait up to a second for a restarted leader.
     #[tokio::test]
-    async fn a_node_is_put_off_when_it_has_refused_and_not_while_it_is_silent() {
+    async fn node_is_deferred_after_a_rejection_and_not_while_it_is_silent() {
         let (known, minute) = (KnownNode::default(), Duration::from_secs(60));
         let may_begin = || known.may_begin().now_or_never().is_some();
         known.put_off(minute..=minute);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_is_learned_and_what_the_program_said_goes_first() {
+    fn new_member_is_learned_and_configured_addresses_take_precedence() {
         let directory = founders();
         directory.learn(view(1, Some(4), 9, &[2, 4]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));

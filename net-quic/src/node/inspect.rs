@@ -238,7 +238,7 @@ mod tests {
 
     /// An applied index above the commit index would look like a bug to an operator.
     #[test]
-    fn what_is_applied_is_shown_as_committed() {
+    fn applied_entries_are_shown_as_committed() {
         assert_eq!(last_and_committed(&view(), 9), (9, 9));
         assert_eq!(last_and_committed(&view(), 4), (8, 5));
     }

@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_hands_over_to_an_equal_or_to_less() {
+    fn leadership_is_not_transferred_to_an_equal_or_lower_priority() {
         assert_eq!(checks(&mut preferring(1), 0), None);
         assert_eq!(checks(&mut Preference::default(), 0), None);
     }

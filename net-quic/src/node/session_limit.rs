@@ -254,7 +254,7 @@ mod tests {
 
     /// A joining node accepts no messages until then, because it could restart with another limit.
     #[tokio::test(start_paused = true)]
-    async fn a_limit_that_the_disk_refuses_is_written_again() {
+    async fn limit_is_written_again_after_a_disk_error() {
         let attempts = Arc::new(AtomicU32::new(0));
         let attempt = Arc::clone(&attempts);
         let write = move || match attempt.fetch_add(1, Relaxed) {

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_group_has_given_up_another_may_still_need() {
+    fn address_dropped_by_one_group_is_kept_for_another() {
         let mut book = book(&[bare(1), bare(2)], true);
         let four = member(NodeId(4), DiskId(7), at(40));
         let three = member(NodeId(3), DiskId::default(), at(30));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_of_members_and_where_nobody_says_who_belongs_of_all() {
+    fn clients_are_told_of_members_or_of_all_nodes_without_a_membership() {
         let four = member(NodeId(4), DiskId(7), at(40));
         let clients = book(&[bare(1), four], true).for_clients(NodeId(1));
         assert_eq!(

@@ -167,7 +167,7 @@ impl Shared {
     }
 }
 
-/// What a peer has on record for this node.
+/// A peer's record of this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Confirmation {
     /// The group's membership lists this disk: an operator has readmitted the node.

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_a_group_survives_the_wire() {
+    fn group_description_round_trips() {
         let members = [
             (NodeId(1), vec!["10.0.0.1:7000".parse().unwrap()]),
             (NodeId(4), vec!["node-4:7000".parse().unwrap()]),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_survives_the_wire() {
+    fn every_rejection_round_trips() {
         for refusal in [
             Refusal::NotLeader(None),
             Refusal::NotLeader(Some(NodeId(65535))),

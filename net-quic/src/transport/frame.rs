@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_no_bytes_is_refused() {
+    fn empty_frame_is_rejected() {
         let mut splitter = FrameSplitter::new(100);
         splitter.add(Bytes::from_static(&[0, 0, 0, 0]));
         assert!(matches!(splitter.next(), Err(FrameError::Empty)));

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn where_no_node_can_be_reached_is_refused_by_name() {
+    fn unusable_address_is_rejected_by_name() {
         for (text, says) in [
             ("0.0.0.0:7000", "to listen at"),
             ("[::]:7000", "to listen at"),

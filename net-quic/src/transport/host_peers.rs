@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_is_bounded_and_holds_up_no_short_message_of_another_group() {
+    async fn queue_is_bounded_and_does_not_delay_short_messages_of_another_group() {
         let mut link = Link::new().await;
         let sent = 2 * HELD_MAX as u64;
         (0..sent).for_each(|number| link.groups[0].0.send(TWO, message(number, 2 * SHORT)));
@@ -258,7 +258,7 @@ mod tests {
 
     /// The next connection may lead to another incarnation or disk of the node.
     #[tokio::test]
-    async fn what_waits_is_lost_with_the_connection() {
+    async fn queued_messages_are_lost_with_the_connection() {
         let mut link = Link::new().await;
         (0..20).for_each(|number| link.groups[0].0.send(TWO, message(number, LONG)));
         let queued = link.count(Counter::SentLog);

@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_changes_nothing_and_says_what_can() {
+    fn invalid_command_changes_nothing_and_lists_the_valid_ones() {
         let (link, node, _) = links();
         for command in [
             "",

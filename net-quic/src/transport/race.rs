@@ -38,7 +38,7 @@ mod tests {
     use std::{cell::RefCell, future::pending};
 
     #[tokio::test]
-    async fn the_first_that_answers_wins_and_a_silent_one_holds_nobody_up() {
+    async fn first_response_wins_and_a_silent_address_delays_no_other() {
         let tried = RefCell::new(Vec::new());
         let won = first(vec![1, 2, 3, 4], async |way| {
             tried.borrow_mut().push(way);
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn when_none_answers_each_says_why() {
+    async fn every_error_is_reported_if_all_attempts_fail() {
         let failed = first(vec![1, 2], async |way| Err::<(), _>(way));
         assert_eq!(failed.await, Err(vec![1, 2]));
         let failed = first(Vec::<()>::new(), async |_| Err::<(), _>(()));

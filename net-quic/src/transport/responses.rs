@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_client_could_keep_is_refused_with_its_length() {
+    fn oversized_response_is_rejected_with_its_length() {
         let mut queue = ResponseQueue::new(FRAME, true);
         queue.response_bytes_max = 2 * FRAME;
         queue.add(&done(1, 2 * FRAME));

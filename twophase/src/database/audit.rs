@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_committed_during_a_survey_is_compared_by_the_next() {
+    fn commit_during_a_survey_is_compared_by_the_next() {
         for (before, now, without_row, in_question) in [
             // Confirmed on a connection that predates the table.
             ("server 1 ", "server 1 table", vec![t(2)], vec![]),

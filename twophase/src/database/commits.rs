@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_restored_before_what_came_since() {
+    fn saved_commits_are_restored_before_newer_ones() {
         let mut first = many(3);
         first.set_history("here".into());
         let state = first.save();

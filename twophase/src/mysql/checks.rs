@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_setting_and_the_way_out() {
+    fn rejection_names_the_setting_and_the_remedy() {
         assert_eq!(judged(&[]), "fit");
         assert_eq!(judged(&[("version", "8.0.30"), ("wsrep_on", "OFF")]), "fit");
         assert_eq!(judged(&[("log_bin", "OFF"), ("sync_binlog", "0")]), "fit");

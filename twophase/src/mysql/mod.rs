@@ -13,11 +13,11 @@
 //! struct Bank;
 //!
 //! impl Perform for Bank {
-//!     /// `work` is a payment's name and what it adds to the balance, such as `rent-march -250`.
+//!     /// `work` is a payment's name and the amount to add, such as `rent-march -250`.
 //!     async fn perform(&self, connection: &mut Conn, work: Bytes) -> Result<(), Refusal> {
-//!         let text = str::from_utf8(&work).map_err(|_| "this is no text")?;
-//!         let (name, amount) = text.split_once(' ').ok_or("this is no payment")?;
-//!         let amount: i64 = amount.parse().map_err(|_| "this is no amount")?;
+//!         let text = str::from_utf8(&work).map_err(|_| "not UTF-8")?;
+//!         let (name, amount) = text.split_once(' ').ok_or("not a payment")?;
+//!         let amount: i64 = amount.parse().map_err(|_| "not an amount")?;
 //!         // The primary key rejects a duplicate payment.
 //!         connection.exec_drop("INSERT INTO payment VALUES (?)", (name,)).await?;
 //!         connection.exec_drop("UPDATE account SET balance = balance + ?", (amount,)).await?;
@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_that_is_too_short_is_refused_by_its_name() {
+    fn setting_that_is_too_short_is_rejected_by_name() {
         let opts = Opts::from_url("mysql://bank@127.0.0.1/bank").expect("it is a URL");
         let settings = Settings::new(opts, ClusterId(7), NodeId(2));
         assert!(settings.validate().is_ok());

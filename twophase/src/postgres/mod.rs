@@ -12,11 +12,11 @@
 //! struct Bank;
 //!
 //! impl Perform for Bank {
-//!     /// `work` is a payment's name and what it adds to the balance, such as `rent-march -250`.
+//!     /// `work` is a payment's name and the amount to add, such as `rent-march -250`.
 //!     async fn perform(&self, client: &tokio_postgres::Client, work: Bytes) -> Result<(), Refusal> {
-//!         let text = str::from_utf8(&work).map_err(|_| "this is no text")?;
-//!         let (name, amount) = text.split_once(' ').ok_or("this is no payment")?;
-//!         let amount: i64 = amount.parse().map_err(|_| "this is no amount")?;
+//!         let text = str::from_utf8(&work).map_err(|_| "not UTF-8")?;
+//!         let (name, amount) = text.split_once(' ').ok_or("not a payment")?;
+//!         let amount: i64 = amount.parse().map_err(|_| "not an amount")?;
 //!         // The primary key rejects a duplicate payment.
 //!         client.execute("INSERT INTO payment VALUES ($1)", &[&name]).await?;
 //!         client.execute("UPDATE account SET balance = balance + $1", &[&amount]).await?;

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_in_doubt_holds_its_locks_after_a_restart() {
+    fn in_doubt_transaction_holds_its_locks_after_a_restart() {
         let mut before = bank();
         let Vote::Yes { redo } = prepare(&mut before, t(1), work(5, -3)) else {
             panic!("nothing stands in the way")
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_counted_is_refused_and_not_cut() {
+    fn overflowing_amount_is_rejected_and_not_truncated() {
         let (mut bank, mut votes) = (bank(), Votes::new());
         let Vote::Yes { redo } = prepare(&mut bank, t(1), work(5, i64::MAX)) else {
             panic!("it can be counted")

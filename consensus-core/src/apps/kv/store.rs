@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_written_while_a_state_is_frozen_is_copied() {
+    fn only_data_written_while_the_state_is_frozen_is_copied() {
         let mut machine = KeyValue::default();
         // Enough keys that no partition is empty; empty partitions are shared anyway.
         for key in 0..20_000 {

@@ -279,7 +279,7 @@ fn a_conditional_write_that_fails_on_its_own_expectation_is_rejected() {
 }
 
 #[test]
-fn a_conditional_write_refused_by_a_version_of_the_past_is_rejected() {
+fn conditional_write_that_fails_on_a_stale_version_is_a_violation() {
     rejects(
         &[
             cas((0, 1), 0, "a", written(1)),
@@ -311,7 +311,7 @@ fn another_value_under_the_same_version_is_rejected() {
 }
 
 #[test]
-fn a_version_that_nobody_wrote_is_rejected() {
+fn version_that_was_never_written_is_a_violation() {
     rejects(
         &[
             cas((0, 1), 0, "a", written(1)),
@@ -322,7 +322,7 @@ fn a_version_that_nobody_wrote_is_rejected() {
 }
 
 #[test]
-fn an_unknown_conditional_write_explains_what_is_seen_of_it() {
+fn unknown_conditional_write_explains_its_observed_effect() {
     let lost = unknown(2, cas_operation(1, "b"));
     let first = cas((0, 1), 0, "a", written(1));
     // A later response reveals the unknown write by its value, by its version alone, or not at all.
@@ -364,7 +364,7 @@ fn positions_in_a_log_need_not_be_dense_but_must_agree_with_time() {
 }
 
 #[test]
-fn an_answer_that_fits_another_question_is_rejected() {
+fn response_of_the_wrong_kind_is_a_violation() {
     let error = check(&[entry((0, 1), put_operation("a"), mismatch(3))])
         .expect_err("a blind write cannot mismatch");
     assert!(error.detail.contains("is told"), "{error}");

@@ -269,7 +269,7 @@ fn a_version_beyond_all_others_is_a_mismatch() {
 }
 
 #[test]
-fn a_compare_and_set_that_loses_its_version_reads_what_is_there_now() {
+fn compare_and_set_that_loses_its_version_reads_the_current_value() {
     let mut s = story(1);
     s.call(&compare_and_set(0, "x"));
     let (token, version, _) = s.proposal();
@@ -282,7 +282,7 @@ fn a_compare_and_set_that_loses_its_version_reads_what_is_there_now() {
 
 /// The value was chosen, but this node only learned that later versions exist.
 #[test]
-fn a_superseded_write_finds_its_own_name_in_what_followed() {
+fn superseded_write_finds_its_own_id_in_later_versions() {
     let mut s = story(1);
     s.call(&compare_and_set(0, "x"));
     let (token, _, mine) = s.proposal();
@@ -403,7 +403,7 @@ fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
 }
 
 #[test]
-fn what_is_too_much_too_large_or_no_operation_is_refused() {
+fn excess_oversized_and_malformed_calls_are_rejected() {
     let limits = Limits {
         calls_max: 1,
         value_bytes_max: 3,
@@ -429,7 +429,7 @@ fn what_is_too_much_too_large_or_no_operation_is_refused() {
 
 /// Each call stays in memory, together with its proposal.
 #[test]
-fn a_burst_of_long_values_is_refused() {
+fn burst_of_long_values_is_rejected() {
     let mut s = story(1);
     let value = Bytes::from(vec![7; 1 << 20]);
     let put = |key: u8| Operation::Put {
@@ -448,7 +448,7 @@ fn a_burst_of_long_values_is_refused() {
 }
 
 #[test]
-fn undecided_is_unknown_and_busy_is_a_refusal_unless_something_was_offered() {
+fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
     let mut s = story(1);
     s.call(&put("x"));
     let token = s.read();

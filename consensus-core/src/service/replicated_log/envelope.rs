@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_opened_and_what_ends_early_is_not() {
+    fn envelope_round_trips_and_a_truncated_one_is_rejected() {
         let mut command = Vec::new();
         for sequence in [0, 127, 128, u64::MAX].map(Sequence) {
             command.clear();

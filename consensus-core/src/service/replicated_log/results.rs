@@ -35,7 +35,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn results_stay_what_they_were_when_their_memory_is_used_again() {
+    fn results_are_unchanged_when_their_memory_is_reused() {
         let mut results = Results::default();
         let mut kept = Vec::new();
         for number in 0..10_000usize {

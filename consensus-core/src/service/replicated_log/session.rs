@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_answered_and_not_executed() {
+    fn retry_gets_the_stored_result_and_is_not_executed() {
         let mut sessions = opened();
         assert_eq!(call(&mut sessions, 2, CLIENT, 1), executed(b"one"));
         let again = write(&mut sessions, 3, CLIENT, 1, b"two");
@@ -360,7 +360,7 @@ mod tests {
 
     /// C3: a late duplicate from an expired session is rejected and never executed again.
     #[test]
-    fn a_late_duplicate_of_an_expired_session_is_refused() {
+    fn late_duplicate_of_an_expired_session_is_rejected() {
         let mut sessions = opened();
         call(&mut sessions, 2, CLIENT, 1);
         sessions.open(Index(3), ClientId(8));
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fell_out_of_the_window_is_refused() {
+    fn sequence_below_the_window_is_rejected() {
         let mut sessions = opened();
         for sequence in 1..=Sessions::WINDOW as u64 + 1 {
             call(&mut sessions, sequence, CLIENT, sequence);

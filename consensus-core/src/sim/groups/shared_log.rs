@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_covers_what_any_group_wrote_before_and_nothing_later() {
+    fn sync_covers_the_earlier_writes_of_every_group_and_no_later_one() {
         let mut log = interleaved();
         log.sync(2, Lsn(1));
         assert_eq!(synced(&log), [2, 3, 1]);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_leaves_any_prefix_that_fits_what_one_group_has_kept() {
+    fn crash_leaves_any_prefix_consistent_with_the_records_one_group_kept() {
         let left = |left| {
             let mut log = interleaved();
             assert!(log.crash(0, Lsn(2), |in_doubt| in_doubt.min(left)));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_lost_records_are_used_again() {
+    fn lsns_of_lost_records_are_reused() {
         let mut log = interleaved();
         log.crash(1, Lsn(1), |in_doubt| in_doubt);
         assert_eq!(synced(&log), [2, 1, 0]);

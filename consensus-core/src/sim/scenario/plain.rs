@@ -77,7 +77,7 @@ fn unwrap(text: &str) -> String {
     out
 }
 
-/// Replaces every `start … }` by what `f` returns for the text between.
+/// Replaces every `start … }` by the result of `f` for the enclosed text.
 fn rewrite(text: &str, start: &str, f: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -102,7 +102,7 @@ mod tests {
     use alloc::format;
 
     #[test]
-    fn wrappers_fall_away() {
+    fn wrappers_are_removed() {
         #[derive(Debug)]
         #[allow(dead_code, reason = "read by Debug")]
         struct Accept {

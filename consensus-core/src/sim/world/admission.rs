@@ -12,7 +12,7 @@ use crate::{
 };
 use alloc::{vec, vec::Vec};
 
-/// What nodes know about the disks with which their peers bootstrapped the group.
+/// The nodes' knowledge of the disks with which their peers bootstrapped the group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BootstrapDisks {
     /// They were written into the data directory of every initial member.
@@ -42,7 +42,7 @@ pub(crate) struct SeenMembership {
     pub(crate) members: Membership,
 }
 
-/// One node's disk, and what the node knows about the disks of its peers.
+/// One node's disk ID, and its record of its peers' disk IDs.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) disk: OwnDisk,

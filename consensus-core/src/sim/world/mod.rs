@@ -100,7 +100,7 @@ pub(crate) struct Flight<M> {
     pub(crate) id: u64,
     pub(crate) from: u16,
     pub(crate) to: u16,
-    /// The world's time at which it left.
+    /// The world's time at which it was sent.
     pub(crate) sent: u64,
     /// The sender's or receiver's disk has been replaced since.
     pub(crate) is_void: bool,
@@ -118,14 +118,14 @@ pub enum Step {
     Idle,
 }
 
-/// Exact counts of what the nodes did.
+/// Exact counts of the nodes' activity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     /// Messages that left a node for another.
     pub messages: u64,
     /// Their encoded size, if messages are encoded.
     pub bytes: u64,
-    /// Syncs that ended.
+    /// Completed syncs.
     pub syncs: u64,
     /// Records written.
     pub records: u64,

@@ -15,7 +15,8 @@ use crate::{
 use alloc::{boxed::Box, format, string::String, vec::Vec};
 use core::{fmt::Debug, hash::Hasher, mem};
 
-/// What a test adds to a world. It need not be `Send`, and is kept outside so that [`World`] is.
+/// A test's additions to a world. They need not be `Send`, and are kept outside so that [`World`]
+/// is.
 pub(crate) struct Hooks<A: Algorithm> {
     pub(crate) watch: Option<Watch<A>>,
     /// Makes services in place of the algorithm's own.
@@ -55,7 +56,7 @@ pub(crate) struct Driver<'a, A: Algorithm> {
     hooks: &'a mut Hooks<A>,
 }
 
-/// A running node's service, and what a call of it needs.
+/// A running node's service, and the context needed to call it.
 pub(super) struct Serving<'a, A: Algorithm> {
     pub(super) service: &'a mut (dyn Service<A> + 'a),
     pub(super) outbox: &'a mut Outbox<A>,

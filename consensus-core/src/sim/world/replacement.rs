@@ -1,4 +1,4 @@
-//! What an operator does to disks and processes: destroy, replace, hold down, back up and restore.
+//! Operator actions on disks and processes: destroy, replace, hold down, back up and restore.
 
 use super::{AnyWorld, Environment, admission::Identity};
 use crate::{

@@ -271,7 +271,7 @@ mod tests {
 
     /// Live data exists twice while it is being rewritten, and both copies must fit.
     #[test]
-    fn a_log_is_written_anew_the_earlier_the_less_room_there_is() {
+    fn log_is_rewritten_earlier_when_less_space_is_free() {
         let asks_at = |room| {
             let (mut ledger, mut last) = (Ledger::default(), 0);
             let mut write = |ledger: &mut Ledger, count| {
@@ -299,7 +299,7 @@ mod tests {
 
     /// Compares the counters with a scan of every group in every segment.
     #[test]
-    fn what_is_counted_is_what_a_search_finds() {
+    fn counts_match_a_full_search() {
         let (mut ledger, mut asked, mut times) = (Ledger::default(), BTreeMap::new(), 0);
         let mut random = 1_u64;
         let mut draw = |below: u64| {

@@ -185,7 +185,7 @@ impl Default for Options {
     }
 }
 
-/// An open log. Dropping it writes and syncs what is pending and seals the log.
+/// An open log. Dropping it writes and syncs pending records and seals the log.
 pub struct Wal {
     inbox: Arc<Inbox>,
     writer: Option<Executor>,

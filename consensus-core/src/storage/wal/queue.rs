@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_found_no_room_comes_before_what_came_later() {
+    fn records_that_hit_a_full_disk_precede_later_ones() {
         let mut queue = Queue::default();
         queue.extend((1..=3).map(|lsn| record(1, lsn, SYNC_BYTES)));
         queue.choose(true);

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_at_the_end_of_all_numbers_is_refused() {
+    fn number_at_the_integer_limit_is_rejected() {
         let scan = forged(|bytes| bytes[40 + 16..40 + 24].fill(0xff));
         let stop = scan.stop.expect("taken");
         assert_eq!(

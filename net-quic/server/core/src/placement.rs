@@ -13,14 +13,14 @@ pub enum Coordinator {
     /// At node 1, which is a participant too.
     #[default]
     Together,
-    /// At a node of its own, after the participants.
+    /// On a dedicated node, numbered after the participants.
     Apart,
     /// On a Raft group of separate nodes, numbered after the participants.
     Replicated,
 }
 
 impl Coordinator {
-    /// Nodes besides the participants.
+    /// The number of nodes in addition to the participants.
     #[must_use]
     pub const fn nodes(self) -> u16 {
         match self {
@@ -66,8 +66,9 @@ pub fn has_election_timeout(name: &str) -> bool {
     [raft::Raft::NAME, multipaxos::MultiPaxos::NAME].contains(&name)
 }
 
-/// Visits the algorithm that `R` calls `name`, with `coordinator` beside `participants`, which are numbered from
-/// 1; false when there is none, or when its coordinator cannot be there.
+/// Visits the algorithm named `name` in `R`, with `participants` nodes numbered from 1 and the
+/// given coordinator placement. Returns false if there is no such algorithm, or it does not support
+/// the placement.
 pub fn placed_with<R: Registry>(
     name: &str,
     coordinator: Coordinator,

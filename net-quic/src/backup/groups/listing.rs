@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// What the status of a node says about its groups.
+/// The groups that a node's status lists.
 #[derive(PartialEq, Eq, Debug)]
 enum Listing {
     /// All groups that have a replica or data on the node, running or not.

@@ -110,7 +110,7 @@ enum Source {
     Service(watch::Receiver<Option<Arc<Group>>>),
 }
 
-/// A replica's own identity, and what it knows about those of its peers.
+/// A replica's own identity, and its record of its peers' identities.
 pub(super) struct ReplicaIdentity {
     node: NodeId,
     own: OwnDisk,

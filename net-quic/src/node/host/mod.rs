@@ -66,12 +66,12 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 ///
 /// let host = Host::start(settings).await?;
-/// let founders = [1, 2, 3].map(NodeId);
+/// let members = [1, 2, 3].map(NodeId);
 /// // Without snapshots the log would grow forever.
 /// let limits = Limits { snapshot_bytes: 64 << 20, ..Limits::default() };
 /// let mut replicas = Vec::new();
 /// for group in 1..=48 {
-///     let settings = ReplicaSettings::<Raft>::new(GroupId(group), founders);
+///     let settings = ReplicaSettings::<Raft>::new(GroupId(group), members);
 ///     replicas.push(host.start_replica(settings, limits, Orders::default()).await?);
 /// }
 /// // Permanently remove this node's replica of one group.

@@ -15,7 +15,7 @@ use consensus_core::{
     runtime::{self, Runnable},
 };
 
-/// What the caller of a start has asked for.
+/// The caller's parameters for starting a replica.
 pub(in crate::node) struct ReplicaRequest {
     pub(in crate::node) node: NodeId,
     pub(in crate::node) group: GroupId,

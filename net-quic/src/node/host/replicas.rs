@@ -49,7 +49,7 @@ struct Prepared {
     registration: Registration,
 }
 
-/// What the host needs in order to list a replica as running.
+/// The state that the host needs to list a replica as running.
 struct Registration {
     wiring: Wiring,
     protocol: &'static str,
@@ -137,9 +137,10 @@ impl Host {
             .await
     }
 
-    /// As [`start_replica`](Self::start_replica), of any protocol and with any service: `service` makes it from the
-    /// protocol's options, the founders, the node and its incarnation. For a state machine in a
-    /// single group, use [`ClusterDir::start`](crate::ClusterDir::start).
+    /// Like [`start_replica`](Self::start_replica), for any protocol and any service. `service`
+    /// builds the service from the protocol's options, the initial members, the node and its
+    /// incarnation. For a state machine in a single group, use
+    /// [`ClusterDir::start`](crate::ClusterDir::start).
     ///
     /// # Errors
     /// [`StartError`].

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// program with only single-group nodes does not compile the transport of other groups.
 pub(in crate::node) type Connect<M> = fn(&Wiring, Inbox<M>) -> Box<dyn Transport<M>>;
 
-/// What the transport needs to know about a replica.
+/// The transport's view of a replica.
 pub(in crate::node) struct Wiring {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) tenancy: Tenancy,

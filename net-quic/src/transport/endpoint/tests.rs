@@ -158,7 +158,7 @@ async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
 
 /// The group may have readmitted the node while this one was down.
 #[tokio::test]
-async fn a_node_of_the_first_release_with_another_disk_than_before_is_refused_with_the_way_out() {
+async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind(&authority);
     endpoint

@@ -321,7 +321,7 @@ mod tests {
 
     /// Otherwise such a node would ask forever, and its group would never have a leader.
     #[test]
-    fn a_node_far_away_has_time_to_answer_and_a_late_one_more_each_time() {
+    fn response_timeout_grows_with_distance_and_after_each_late_response() {
         for far in [0, 300, 1_200, 2_000].map(Duration::from_millis) {
             let [first, second] = [0, 1].map(|late| answered_within(far, late));
             assert!(first >= ANSWERED_WITHIN + 2 * far, "{far:?}: {first:?}");

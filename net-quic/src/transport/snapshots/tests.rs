@@ -114,7 +114,7 @@ fn the_same_snapshot_comes_again_and_takes_its_own_place() {
 }
 
 #[test]
-fn a_later_leaders_snapshot_goes_before_and_an_earlier_ones_is_refused() {
+fn later_leaders_snapshot_takes_precedence_and_an_earlier_one_is_rejected() {
     let transfers = detached_transfers();
     let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
     let later = transfers.turn(Epoch::of_term(4), SnapshotId(2)).unwrap();
@@ -314,7 +314,7 @@ async fn nodes_say_whether_their_disks_have_room_and_older_ones_do_not_know() {
 
 /// For example after a leader change, when no other offer replaces the partial snapshot.
 #[tokio::test]
-async fn what_has_arrived_of_a_snapshot_goes_once_the_log_has_caught_up() {
+async fn partial_snapshot_is_removed_once_the_log_has_caught_up() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
@@ -381,7 +381,7 @@ async fn connection(transfers: &SnapshotTransfers, to: NodeId) -> quinn::Connect
 /// A joining node queries all peers concurrently and uses the first response. Regression test: the
 /// other peers logged a lost snapshot.
 #[tokio::test]
-async fn an_answer_that_is_no_longer_awaited_is_no_lost_snapshot() {
+async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let [_one, two] = &connected([1, 2]).await;
@@ -430,7 +430,7 @@ async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_
 /// A multi-group node rejects the query until its application has started the group, and all nodes
 /// may start together.
 #[tokio::test]
-async fn a_node_that_has_refused_is_asked_again_when_it_runs_the_group() {
+async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let [one, two] = &connected([1, 2]).await;

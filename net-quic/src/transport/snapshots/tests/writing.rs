@@ -1,8 +1,9 @@
-//! Tests of what is written to a group's directory, and when writing stops.
+//! Tests of the writes to a group's directory, and of when they stop.
 
 use super::*;
 
-/// A long shared WAL makes all idle groups snapshot at once, and a few are written at a time.
+/// A long shared WAL makes all idle groups request a snapshot together, but only a few are written
+/// at a time.
 #[tokio::test]
 async fn no_state_is_written_after_the_end_of_its_replica() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
