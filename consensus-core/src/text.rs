@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_says_the_same_however_it_was_saved() {
+    fn file_reads_the_same_in_every_encoding() {
         let marked = alloc::format!("\u{feff}{PLAIN}");
         for saved in [
             PLAIN.as_bytes().to_vec(),

@@ -417,8 +417,8 @@ mod tests {
         let mut replica = Typed(Store::default());
         for body in [&b""[..], b"\0", b"\0nonsense", b"\x07"] {
             let answer = replica.apply(Index(1), body);
-            let refused = reply::<Store>(&answer).unwrap_err();
-            assert!(matches!(refused, TypedError::Refused(_)), "{refused}");
+            let error = reply::<Store>(&answer).unwrap_err();
+            assert!(matches!(error, TypedError::Refused(_)), "{error}");
         }
         assert_eq!(replica.0, Store::default());
         assert!(matches!(reply::<Store>(b""), Err(TypedError::Read(_))));
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_whose_reply_cannot_be_written_is_not_said_to_have_changed_nothing() {
+    fn command_with_an_unencodable_reply_is_not_reported_as_not_executed() {
         struct Unwritable;
 
         impl Serialize for Unwritable {

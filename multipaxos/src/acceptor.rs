@@ -178,7 +178,7 @@ impl MultiPaxos {
 }
 
 /// Sends a response once this node's pending writes are durable. Only planted bugs set `skips_disk`.
-pub(crate) fn answer(
+pub(crate) fn send_response(
     to: NodeId,
     message: Message,
     skips_disk: bool,

@@ -3,7 +3,7 @@
 //! decides which node campaigns.
 
 use crate::{
-    acceptor::answer,
+    acceptor::send_response,
     deferred::Deferred,
     group::Configuration,
     leader::Leader,
@@ -163,7 +163,7 @@ impl MultiPaxos {
                 Message::Trimmed { ballot, through }
             }
         };
-        answer(from, message, skips_disk, effects);
+        send_response(from, message, skips_disk, effects);
     }
 
     /// The entries accepted after `after`, as many as one message may carry.

@@ -359,9 +359,15 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
     ];
 
     fn new(config: &Config) -> Self {
-        let founders = config.members.nodes();
-        let others = (1..).map(NodeId).filter(|node| !founders.contains(node));
-        let members = founders.iter().copied().chain(others).take(Members::MAX);
+        let initial_members = config.members.nodes();
+        let others = (1..)
+            .map(NodeId)
+            .filter(|node| !initial_members.contains(node));
+        let members = initial_members
+            .iter()
+            .copied()
+            .chain(others)
+            .take(Members::MAX);
         let mut history = Self {
             members: Members::new(members).expect("a configuration names voters"),
             options: config.options.clone(),

@@ -497,8 +497,8 @@ impl MultiPaxos {
             return;
         };
         for window in &mut leader.windows {
-            let answers = !asks || heartbeats.chosen_at(window.peer).is_some();
-            window.tick(chosen, answers);
+            let is_responsive = !asks || heartbeats.chosen_at(window.peer).is_some();
+            window.tick(chosen, is_responsive);
         }
         // The windows now count chosen slots as accepted, which may complete a quorum for later
         // slots.

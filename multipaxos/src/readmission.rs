@@ -55,8 +55,8 @@ impl MultiPaxos {
             return Ok(());
         }
         let forgotten = self.group.forgotten_through();
-        let founders = forgotten.map(|last| (&self.config.members, last));
-        for (members, last) in self.group.earlier().chain(founders) {
+        let initial_members = forgotten.map(|last| (&self.config.members, last));
+        for (members, last) in self.group.earlier().chain(initial_members) {
             let voters = voters(members);
             if voters
                 .iter()

@@ -58,8 +58,8 @@ impl MultiPaxos {
         let reports = self.config.options.elections;
         // A leader that removed itself responds to the operator even if it no longer leads.
         let has_left = self.own_change == self.group.newest().0 && !next.has(self.config.node);
-        let answers = matches!(self.role, Role::Leader(_)) || has_left;
-        if reports && answers && *next.quorums.members() != former {
+        let should_respond = matches!(self.role, Role::Leader(_)) || has_left;
+        if reports && should_respond && *next.quorums.members() != former {
             self.unsettled = Some(next.from.previous());
         }
     }

@@ -36,8 +36,8 @@ pub(crate) fn best_transfer_target(
     options: &Options,
 ) -> Option<NodeId> {
     // Without elections there are no heartbeats, so assume that every peer is reachable.
-    let answers = |peer| !options.elections || heartbeats.chosen_at(peer).is_some();
-    let able = windows.iter().filter(|w| w.votes && answers(w.peer));
+    let is_responsive = |peer| !options.elections || heartbeats.chosen_at(peer).is_some();
+    let able = windows.iter().filter(|w| w.votes && is_responsive(w.peer));
     able.max_by_key(|w| (heartbeats.chosen_at(w.peer), w.through))
         .map(|w| w.peer)
 }

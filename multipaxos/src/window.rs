@@ -236,11 +236,11 @@ impl Window {
     }
 
     /// Detects lost accepts, once per heartbeat interval. Only lost slots that are not yet chosen
-    /// are resent; the acceptor fetches chosen ones itself. `answers` is whether it has responded
+    /// are resent; the acceptor fetches chosen ones itself. `is_responsive` is whether it has responded
     /// to heartbeats recently.
-    pub(crate) fn tick(&mut self, chosen: Index, answers: bool) {
+    pub(crate) fn tick(&mut self, chosen: Index, is_responsive: bool) {
         let moved = core::mem::take(&mut self.moved);
-        if self.inflight.is_empty() || !answers {
+        if self.inflight.is_empty() || !is_responsive {
             self.backoff = Backoff::new(SILENT_ROUNDS);
             return;
         }
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_sent_again_to_an_acceptor_that_is_silent() {
+    fn nothing_is_resent_to_a_silent_acceptor() {
         let mut window = of_ten();
         (0..100).for_each(|_| window.tick(Index::ZERO, false));
         assert_eq!(resent(&mut window), [0; 0]);

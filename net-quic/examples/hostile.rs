@@ -265,12 +265,12 @@ impl Stranger {
     /// a frame every half second.
     async fn stay(&self, count: usize, lasting: Duration, says: Option<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
-        let at_once = Arc::new(Semaphore::new(16));
+        let slots = Arc::new(Semaphore::new(16));
         let mut kept = JoinSet::new();
         // Use several sockets, to simulate several machines.
         let sockets: Vec<_> = (0..16).map(|_| hostile::socket_at(2).unwrap()).collect();
         for number in 0..count {
-            let turn = at_once.clone().acquire_owned().await.unwrap();
+            let turn = slots.clone().acquire_owned().await.unwrap();
             let (socket, config) = (sockets[number % sockets.len()].clone(), config.clone());
             let address = self.address;
             kept.spawn(async move {

@@ -50,7 +50,7 @@ use target::AsyncTarget;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Timeout for a request with a small response.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a leader. Longer than an election.
 const LED_WITHIN: Duration = Duration::from_secs(30);
 /// Pause before a retry.
@@ -331,7 +331,7 @@ impl Client {
         // An unresponsive node is skipped only at first, because it may have returned.
         let responsive_from = |node| {
             let is_skipped =
-                |node| unresponsive.contains(node) && began.elapsed() < ANSWERED_WITHIN;
+                |node| unresponsive.contains(node) && began.elapsed() < RESPONSE_TIMEOUT;
             let round = iter::successors(Some(node), |node| Some(self.after(*node)));
             let found = round
                 .take(self.nodes().count())
@@ -344,7 +344,7 @@ impl Client {
         // A leader that cannot commit because its disk is full.
         let mut full: Option<NodeId> = None;
         loop {
-            let opened = self.call_at(node, client, Sequence(0), Bytes::new(), ANSWERED_WITHIN);
+            let opened = self.call_at(node, client, Sequence(0), Bytes::new(), RESPONSE_TIMEOUT);
             full = full.filter(|full| *full != node);
             let opened = opened.await;
             unresponsive.note(node, &opened);
@@ -399,7 +399,7 @@ impl Client {
         node: NodeId,
         unresponsive: &Unresponsive,
     ) -> Result<Option<NodeStatus>, BackupError> {
-        let text = self.inspect(node, ANSWERED_WITHIN).await;
+        let text = self.inspect(node, RESPONSE_TIMEOUT).await;
         unresponsive.note(node, &text);
         text.map_or(Ok(None), |text| seen(node, &text))
     }

@@ -293,7 +293,7 @@ impl Paxos {
             },
         };
         let skip_sync = planted!(self.config, PromiseBeforeDisk);
-        answer(from, message, skip_sync, effects);
+        send_response(from, message, skip_sync, effects);
     }
 
     /// Phase 2b, for a remote proposer.
@@ -329,7 +329,7 @@ impl Paxos {
             },
         };
         let skip_sync = planted!(self.config, AcceptedBeforeDisk);
-        answer(from, message, skip_sync, effects);
+        send_response(from, message, skip_sync, effects);
     }
 
     /// Phase 1b, for the local proposer. No message is sent, and the promise counts only once it is
@@ -420,7 +420,7 @@ impl Paxos {
 
 /// Sends a response once all forced records are durable. `skip_sync` is true only for injected
 /// bugs.
-fn answer(to: NodeId, message: Message, skip_sync: bool, effects: &mut Effects<Paxos>) {
+fn send_response(to: NodeId, message: Message, skip_sync: bool, effects: &mut Effects<Paxos>) {
     #[cfg(feature = "faults")]
     if skip_sync {
         effects.send_early(to, message, consensus_core::Early::QuorumHolds);
@@ -436,7 +436,7 @@ mod tests {
     use crate::learner::{Learned, insert};
 
     #[test]
-    fn registers_keep_nothing_of_the_memory_in_which_they_came() {
+    fn registers_do_not_pin_their_source_buffers() {
         let arrived = Bytes::from(alloc::vec![7; 1 << 10]);
         let (mut acceptor, mut learner) = (Acceptor::default(), BTreeMap::new());
         let instance = Instance {

@@ -55,7 +55,7 @@ impl Paxos {
                 acceptance,
             },
         );
-        let answered = self.settle_proposal(instance, &value, effects);
+        let has_responded = self.settle_proposal(instance, &value, effects);
         // Do not report a version older than the local acceptor's newest acceptance: it may be a
         // duplicate that arrived after `Forget`.
         let overtaken = self
@@ -63,7 +63,7 @@ impl Paxos {
             .register(&instance.key)
             .and_then(|register| register.accepted.as_ref())
             .is_some_and(|(version, _)| *version > instance.version);
-        if !answered && !overtaken && source != Source::Found {
+        if !has_responded && !overtaken && source != Source::Found {
             let event = Event::Chosen {
                 token: None,
                 instance: instance.clone(),

@@ -232,12 +232,12 @@ impl Paxos {
         nodes
     }
 
-    /// In thrifty mode, marks the peers that are in `asked` but not in `answered` as silent. Called
+    /// In thrifty mode, marks the peers that are in `asked` but not in `responded` as silent. Called
     /// when a request has timed out or is cancelled.
-    pub(crate) fn suspect(&mut self, asked: Tally, answered: Tally) {
+    pub(crate) fn suspect(&mut self, asked: Tally, responded: Tally) {
         if self.config.options().thrifty {
             let members = self.config.quorums().members();
-            let silent = asked.iter(members).filter(|n| !answered.has(members, *n));
+            let silent = asked.iter(members).filter(|n| !responded.has(members, *n));
             self.silent.extend(silent);
         }
     }

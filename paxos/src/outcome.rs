@@ -110,8 +110,8 @@ impl Paxos {
         }
         proposal.attempts = proposal.attempts.saturating_add(1);
         proposal.repeats.0 = proposal.repeats.0.saturating_add(1);
-        let (asked, answered) = (proposal.asked, proposal.answered());
-        self.suspect(asked, answered);
+        let (asked, responded) = (proposal.asked, proposal.responded());
+        self.suspect(asked, responded);
         self.resend_to(&key, |_| true, effects);
         self.arm_resend_timer(&key, effects);
     }
@@ -178,7 +178,7 @@ impl Paxos {
             version: proposal.version,
         };
         let ballot = proposal.ballot;
-        let (answered, message) = match &proposal.phase {
+        let (responded, message) = match &proposal.phase {
             Phase::Preparing { promised, .. } => (*promised, Message::Prepare { instance, ballot }),
             Phase::Accepting { value } => {
                 let value = value.clone();
@@ -192,7 +192,7 @@ impl Paxos {
             Phase::Waiting => return,
         };
         for node in members.others(self.config.node()) {
-            if !answered.has(members, node) && who(node) {
+            if !responded.has(members, node) && who(node) {
                 proposal.asked.add(members, node);
                 effects.send_early(node, message.clone(), MY_BALLOT);
             }
@@ -324,9 +324,9 @@ impl Paxos {
                 proposal.waiting.retain(|(waiting, _)| *waiting != token);
                 // Suspect the acceptors that have not responded, even though the retransmission
                 // timer has not fired: the client's timeout may be shorter than this node's.
-                let (asked, answered) = (proposal.asked, proposal.answered());
+                let (asked, responded) = (proposal.asked, proposal.responded());
                 let idle = proposal.waiting.is_empty();
-                self.suspect(asked, answered);
+                self.suspect(asked, responded);
                 if idle && !self.wants_repair(&key) {
                     self.end(&key, effects);
                 }

@@ -92,7 +92,7 @@ pub(crate) struct Proposal {
 
 impl Proposal {
     /// The acceptors that have granted this phase's request.
-    pub(crate) fn answered(&self) -> Tally {
+    pub(crate) fn responded(&self) -> Tally {
         match &self.phase {
             Phase::Preparing { promised, .. } => *promised,
             Phase::Accepting { .. } => self.accepted,

@@ -67,7 +67,7 @@ pub(crate) struct Read {
     /// A version known to have been chosen before this round began.
     floor: Version,
     asked: Tally,
-    answered: Tally,
+    responded: Tally,
     reports: Vec<(NodeId, Report)>,
     attempts: u32,
     /// The value found may not be chosen, and the read is waiting for its proposer to finish.
@@ -127,7 +127,7 @@ impl Paxos {
             },
             floor: Version::ZERO,
             asked: Tally::EMPTY,
-            answered: Tally::EMPTY,
+            responded: Tally::EMPTY,
             reports: Vec::new(),
             attempts: 0,
             awaiting_proposer: false,
@@ -144,7 +144,7 @@ impl Paxos {
         };
         read.id.round += 1;
         read.floor = read.floor.max(floor);
-        read.answered = Tally::EMPTY;
+        read.responded = Tally::EMPTY;
         read.reports.clear();
         read.attempts = read.attempts.saturating_add(1);
         (read.awaiting_proposer, read.repairing) = (false, false);
@@ -234,7 +234,7 @@ impl Paxos {
         let Some(read) = self.reads.get_mut(&id.number).filter(|read| read.id == id) else {
             return; // The report is for an older round or incarnation, or a finished read.
         };
-        if read.answered.add(members, from) {
+        if read.responded.add(members, from) {
             read.reports.push((from, report));
             self.review(id.number, effects);
         }
@@ -243,7 +243,7 @@ impl Paxos {
     /// Applies the rules in the module documentation to the reports received so far.
     fn finding(&self, read: &Read) -> Finding {
         let quorums = self.config.quorums();
-        if !quorums.is_phase1(read.answered) {
+        if !quorums.is_phase1(read.responded) {
             return Finding::Wait;
         }
         let newest = read.newest();
@@ -295,11 +295,11 @@ impl Paxos {
         };
         match self.finding(read) {
             Finding::Wait => {}
-            Finding::Nothing => self.answer(number, Version::ZERO, Bytes::new(), effects),
+            Finding::Nothing => self.complete_read(number, Version::ZERO, Bytes::new(), effects),
             Finding::Known => {
                 let learned = self.learned(&read.key).expect("this node knows it");
                 let (version, value) = (learned.version, learned.acceptance.value.clone());
-                self.answer(number, version, value, effects);
+                self.complete_read(number, version, value, effects);
             }
             Finding::Chosen(version, acceptance) => {
                 let key = read.key.clone();
@@ -360,16 +360,16 @@ impl Paxos {
         let read = self.reads.get_mut(&number).expect("it was there");
         read.attempts = read.attempts.saturating_add(1);
         let (key, id) = (read.key.clone(), read.id);
-        let (asked, answered) = (read.asked, read.answered);
+        let (asked, responded) = (read.asked, read.responded);
         let repeats = read.attempts.saturating_sub(1);
         for node in members.others(self.config.node()) {
-            if !answered.has(members, node) {
+            if !responded.has(members, node) {
                 read.asked.add(members, node);
                 let (key, read) = (key.clone(), id);
                 effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
             }
         }
-        self.suspect(asked, answered);
+        self.suspect(asked, responded);
         let bytes = self.report(&key).bytes();
         self.arm(Timer::Ask(number), bytes, repeats, effects);
     }
@@ -416,7 +416,13 @@ impl Paxos {
         }
     }
 
-    fn answer(&mut self, number: u64, version: Version, value: Bytes, effects: &mut Effects<Self>) {
+    fn complete_read(
+        &mut self,
+        number: u64,
+        version: Version,
+        value: Bytes,
+        effects: &mut Effects<Self>,
+    ) {
         if let Some(Read { key, token, .. }) = self.end_read(number, effects) {
             let event = Event::Newest {
                 token,
@@ -432,7 +438,7 @@ impl Paxos {
         let Some(read) = self.end_read(number, effects) else {
             return;
         };
-        self.suspect(read.asked, read.answered);
+        self.suspect(read.asked, read.responded);
         let idle = self
             .proposals
             .get(&read.key)

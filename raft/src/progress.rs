@@ -91,7 +91,7 @@ pub(crate) struct Progress {
     /// match.
     pub(crate) again: Option<Index>,
     /// Payload bytes acknowledged since the last heartbeat.
-    answered: usize,
+    recently_acked_bytes: usize,
     /// How often the in-flight limit was doubled because the follower was not catching up.
     haste: u32,
     /// Invariant: `Some` while `flow` is [`Flow::Snapshot`].
@@ -116,7 +116,7 @@ impl Progress {
             round: 0,
             accepted_quiesce_round: 0,
             again: None,
-            answered: 0,
+            recently_acked_bytes: 0,
             haste: 0,
             offered: None,
         }
@@ -164,7 +164,7 @@ impl Progress {
             && *last <= self.matched
         {
             self.inflight_bytes -= bytes;
-            self.answered += bytes;
+            self.recently_acked_bytes += bytes;
             self.inflight.pop_front();
         }
         match self.flow {
@@ -197,7 +197,7 @@ impl Progress {
     /// Handles a rejection: the follower's log does not match at `asked`, but may match at `hint`.
     /// Returns false, and leaves `next` unchanged, if the rejection is stale. Never lowers a
     /// voter's `matched`.
-    pub(crate) fn refused(&mut self, asked: Index, hint: Index, votes: bool) -> bool {
+    pub(crate) fn on_rejected(&mut self, asked: Index, hint: Index, votes: bool) -> bool {
         self.active = true;
         let is_current = match self.flow {
             Flow::Probe(_) => asked == self.next.previous(),
@@ -306,12 +306,12 @@ impl Progress {
     /// Adjusts the in-flight limit after a heartbeat interval in which `committed` bytes were
     /// committed.
     pub(crate) fn measure(&mut self, commit: Index, committed: usize) {
-        let answered = core::mem::take(&mut self.answered);
+        let acked_bytes = core::mem::take(&mut self.recently_acked_bytes);
         if self.next > commit {
             self.haste = 0;
             self.offered = self.offered.take().filter(|o| !o.is_installed);
-        } else if answered > 0
-            && answered < CATCH_UP_RATE_MIN.max(2 * committed)
+        } else if acked_bytes > 0
+            && acked_bytes < CATCH_UP_RATE_MIN.max(2 * committed)
             && self.haste < DOUBLINGS_MAX
         {
             // A higher limit would not help a follower that acknowledges nothing, for example while
@@ -440,7 +440,7 @@ mod tests {
                 progress.tick(round);
                 progress.round = round;
             }
-            progress.refused(lost, lost.previous(), true);
+            progress.on_rejected(lost, lost.previous(), true);
             progress.accepted(lost.next());
             round - began
         };
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_is_sent_more_only_until_it_comes_nearer() {
+    fn straggler_is_sent_more_only_until_it_gains_ground() {
         let mut progress = straggler(1);
         for doubled in 1..=3 {
             assert_eq!(
@@ -475,12 +475,12 @@ mod tests {
         );
         progress.accepted(COMMIT);
         progress.measure(COMMIT, 1_000);
-        assert_eq!(progress.haste, 0, "the next time begins anew");
+        assert_eq!(progress.haste, 0, "the next catch-up starts from zero");
     }
 
     /// However fast the log grows, the limit keeps growing until the window is full.
     #[test]
-    fn a_straggler_that_falls_behind_is_sent_all_that_there_is_room_for() {
+    fn straggler_that_falls_behind_gets_the_full_window() {
         let mut progress = straggler(1);
         let last = (0..20).map(|_| heartbeat(&mut progress, 1 << 20, 1 << 30));
         assert!(last.last() >= Some(1 << 30));
@@ -506,7 +506,7 @@ mod tests {
 
     /// Ten seconds without an acknowledgement, while heartbeats get immediate responses.
     #[test]
-    fn a_slow_link_carries_next_to_nothing_twice() {
+    fn slow_link_causes_almost_no_retransmission() {
         let mut progress = straggler(10);
         (11..=26).for_each(|entry| progress.sent(Index(entry), 1 << 20));
         let mut again = Vec::new();

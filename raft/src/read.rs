@@ -240,13 +240,13 @@ impl Raft {
         match reader {
             Reader::Own(token) => effects.emit_early(Event::ReadReady { token, index }, why),
             Reader::Peer(node, boot, number) => {
-                let answer = Message::ReadIndexed {
+                let response = Message::ReadIndexed {
                     term: self.term,
                     boot,
                     number,
                     index,
                 };
-                effects.send_early(node, answer, why);
+                effects.send_early(node, response, why);
             }
         }
     }

@@ -212,7 +212,7 @@ impl Raft {
             return;
         };
         let (hint, _) = self.log.latest_at_most(hint, Epoch::of_term(hint_term));
-        progress.refused(asked, hint, self.members.voters().contains(from));
+        progress.on_rejected(asked, hint, self.members.voters().contains(from));
     }
 
     pub(crate) fn on_heartbeat_due(&mut self, now: Time, effects: &mut Effects<Self>) {
@@ -532,7 +532,7 @@ mod tests {
 
     /// Node 2 lacks many committed entries. Commits depend on it once node 3 is unresponsive.
     #[test]
-    fn a_follower_that_the_next_commit_needs_is_sent_all_that_there_is_room_for() {
+    fn follower_needed_for_the_next_commit_gets_the_full_window() {
         let commit = Index(100_000);
         let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");
         let voters = Joint::simple(members);

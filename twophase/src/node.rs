@@ -148,9 +148,9 @@ impl TwoPhase {
                 {
                     self.forget_before(oldest_live);
                 }
-                let answers_probe = self.answers_probe(transaction);
+                let resolves_probe = self.resolves_probe(transaction);
                 self.on_decision(transaction, outcome, presumption, effects);
-                match answers_probe {
+                match resolves_probe {
                     true if from == transaction.coordinator => self.inquire_again(from, effects),
                     // Another participant knew the outcome, so the coordinator may still be down.
                     true => self.probe_with_next(transaction.coordinator, effects),
@@ -188,7 +188,7 @@ impl TwoPhase {
                     self.on_working(from, transaction);
                 }
                 self.on_undecided(from, transaction);
-                if from == transaction.coordinator && self.answers_probe(transaction) {
+                if from == transaction.coordinator && self.resolves_probe(transaction) {
                     self.inquire_again(from, effects);
                 }
             }

@@ -97,7 +97,7 @@ impl TwoPhase {
 
     /// Whether `transaction` is the probe for a coordinator that has been unresponsive, so that
     /// other in-doubt transactions are waiting on its answer.
-    pub(crate) fn answers_probe(&self, transaction: Transaction) -> bool {
+    pub(crate) fn resolves_probe(&self, transaction: Transaction) -> bool {
         let coordinator = transaction.coordinator;
         self.participant.asked_again.contains(&coordinator)
             && self.oldest_in_doubt(coordinator) == Some(transaction)

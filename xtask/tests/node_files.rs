@@ -278,7 +278,7 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
 
 /// A directory named with a slash, and `| head -1`: neither keeps the command from its work.
 #[test]
-fn a_cluster_is_founded_whoever_reads_the_output() {
+fn cluster_is_created_even_if_the_output_is_not_read() {
     let cluster = Cluster::new();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);

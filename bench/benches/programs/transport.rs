@@ -117,7 +117,7 @@ async fn pair(there: &Runtime) -> Pair {
         [(NodeId(1), address(0)), (NodeId(2), address(1))].into();
     let arrived = Counting::default();
     let peers = endpoints[0].peers(GROUP, Counting::default());
-    let _answers: Peers<Message> = endpoints[1].peers(GROUP, arrived.clone());
+    let _receiver: Peers<Message> = endpoints[1].peers(GROUP, arrived.clone());
     endpoints[1].serve(Echo, String::new);
     for endpoint in &endpoints {
         endpoint.set_members(members.clone());

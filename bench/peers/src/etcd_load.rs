@@ -16,8 +16,8 @@ use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet, time::Instant};
 
 /// Time before measuring.
 const WARM_UP: Duration = Duration::from_millis(700);
-/// The timeout of our clients. Those of etcd wait for as long as an answer takes, and all of that
-/// counts.
+/// The timeout of our clients. The etcd clients wait indefinitely for a response, and the whole
+/// wait counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients on one connection, as in etcd's own published benchmarks.
 const SHARING: u32 = 10;
@@ -140,7 +140,7 @@ fn resident_bytes_max(members: &[u32]) -> Option<u64> {
     })
 }
 
-/// What all clients share.
+/// State shared by all clients.
 struct Shared {
     window: Window,
     records: RecordShards,
@@ -260,7 +260,7 @@ async fn at_rate(
     puts.join_all().await;
 }
 
-/// Sends the next put after each answer.
+/// Sends the next put after each response.
 async fn client(mut line: Client, number: u32, mut operations: Operations, shared: Arc<Shared>) {
     loop {
         let intended = shared.now();

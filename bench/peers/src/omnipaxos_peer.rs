@@ -15,7 +15,7 @@ struct Command {
 struct Three {
     nodes: Vec<OmniPaxos<Command, MemoryStorage<Command>>>,
     leader: usize,
-    under_way: Vec<Message<Command>>,
+    in_flight: Vec<Message<Command>>,
     /// How much of each node's log has been read.
     read: [usize; 3],
 }
@@ -24,12 +24,12 @@ impl Three {
     fn settle(&mut self) {
         loop {
             for node in &mut self.nodes {
-                node.take_outgoing_messages(&mut self.under_way);
+                node.take_outgoing_messages(&mut self.in_flight);
             }
-            if self.under_way.is_empty() {
+            if self.in_flight.is_empty() {
                 return;
             }
-            for message in std::mem::take(&mut self.under_way) {
+            for message in std::mem::take(&mut self.in_flight) {
                 let to = message.get_receiver() as usize - 1;
                 self.nodes[to].handle_incoming(message);
             }
@@ -77,7 +77,7 @@ pub(crate) fn start(batch: usize) -> Box<dyn Cluster> {
     let mut three = Three {
         nodes: (1..=3).map(node).collect(),
         leader: 0,
-        under_way: Vec::new(),
+        in_flight: Vec::new(),
         read: [0; 3],
     };
     while three

@@ -11,7 +11,7 @@ use slog::{Discard, Logger, o};
 
 struct Three {
     nodes: Vec<RawNode<MemStorage>>,
-    under_way: Vec<Message>,
+    in_flight: Vec<Message>,
     decided: [u64; 3],
     /// Whether a window is one proposal.
     batched: bool,
@@ -48,7 +48,7 @@ impl Three {
             return false;
         }
         let mut ready = node.ready();
-        self.under_way.extend(ready.take_messages());
+        self.in_flight.extend(ready.take_messages());
         self.decided[place] += commands(&ready.take_committed_entries());
         if !ready.entries().is_empty() {
             let stored = node.store().wl().append(ready.entries());
@@ -57,12 +57,12 @@ impl Three {
         if let Some(state) = ready.hs() {
             node.store().wl().set_hardstate(state.clone());
         }
-        self.under_way.extend(ready.take_persisted_messages());
+        self.in_flight.extend(ready.take_persisted_messages());
         let mut light = node.advance(ready);
         if let Some(commit) = light.commit_index() {
             node.store().wl().mut_hard_state().set_commit(commit);
         }
-        self.under_way.extend(light.take_messages());
+        self.in_flight.extend(light.take_messages());
         self.decided[place] += commands(&light.take_committed_entries());
         node.advance_apply();
         true
@@ -71,10 +71,10 @@ impl Three {
     fn settle(&mut self) {
         loop {
             let busy = (0..3).fold(false, |busy, place| self.ready(place) || busy);
-            if !busy && self.under_way.is_empty() {
+            if !busy && self.in_flight.is_empty() {
                 return;
             }
-            for message in std::mem::take(&mut self.under_way) {
+            for message in std::mem::take(&mut self.in_flight) {
                 let to = message.to as usize - 1;
                 self.nodes[to].step(message).expect("peers know each other");
             }
@@ -119,7 +119,7 @@ pub(crate) fn start(batched: bool) -> Box<dyn Cluster> {
     };
     let mut three = Three {
         nodes: (1..=3).map(node).collect(),
-        under_way: Vec::new(),
+        in_flight: Vec::new(),
         decided: [0; 3],
         batched,
     };

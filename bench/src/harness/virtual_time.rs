@@ -126,13 +126,13 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             .propose(1, &mut |node, request| asked.push((node, request)));
         let start = self.world.now();
         let proposer = asked.first().map(|(node, _)| *node);
-        let mut answered = self.ask(asked, proposer)?;
-        if !answered {
+        let mut has_responded = self.ask(asked, proposer)?;
+        if !has_responded {
             self.run(LIMIT, |told, _, _| {
-                answered |= told
+                has_responded |= told
                     .iter()
                     .any(|(node, event)| Some(*node) == proposer && L::is_answer(event));
-                answered
+                has_responded
             })?;
         }
         let latency = self.world.now().since(start);

@@ -52,14 +52,14 @@ struct Reading {
 #[derive(Default)]
 struct Shard {
     /// When it last served a read, in microseconds since the start of the run.
-    answered: AtomicU64,
+    last_response: AtomicU64,
     /// Whether it timed out. Its remaining accounts are then skipped.
     silent: AtomicBool,
 }
 
 impl Shard {
-    fn has_answered_since(&self, began: Duration) -> bool {
-        Duration::from_micros(self.answered.load(Relaxed)) > began
+    fn has_responded_since(&self, began: Duration) -> bool {
+        Duration::from_micros(self.last_response.load(Relaxed)) > began
     }
 }
 
@@ -136,7 +136,7 @@ impl<C: Caller> Load<C> {
                 Outcome::Done => {
                     let now = now.as_micros() as u64;
                     for shard in shards {
-                        shard.answered.fetch_max(now, Relaxed);
+                        shard.last_response.fetch_max(now, Relaxed);
                     }
                     return true;
                 }
@@ -147,9 +147,9 @@ impl<C: Caller> Load<C> {
             }
             // A shard may have recovered during this attempt. Only if all shards served other reads
             // during two consecutive attempts are these accounts locked for good.
-            let serve = shards.iter().all(|shard| shard.has_answered_since(tried));
+            let serve = shards.iter().all(|shard| shard.has_responded_since(tried));
             let is_locked = serve && mem::replace(&mut failed, serve);
-            shards.retain(|shard| !shard.has_answered_since(began));
+            shards.retain(|shard| !shard.has_responded_since(began));
             if is_locked || now >= began + reading.within {
                 for shard in shards {
                     shard.silent.store(true, Relaxed);
@@ -164,12 +164,12 @@ impl<C: Caller> Load<C> {
     async fn read(&self, client: &LoadClient, question: &Question) -> Outcome {
         let group = self.groups.of(client.number, None);
         let (started, body) = (self.now(), question.body.clone());
-        let (outcome, answer) = self
+        let (outcome, response) = self
             .ask(client, started, group, client.sequence(), body)
             .await;
         let moments = (started, self.now());
         self.records
-            .transacted(client.number, question, moments, outcome, answer.as_ref());
+            .transacted(client.number, question, moments, outcome, response.as_ref());
         outcome
     }
 }

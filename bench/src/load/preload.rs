@@ -142,17 +142,22 @@ impl<C: Caller> Load<C> {
         let question = client.write_to(key);
         let group = self.groups.of(client.number, question.operation.as_ref());
         let (started, body) = (self.now(), question.body.clone());
-        let (outcome, answer) = self
+        let (outcome, response) = self
             .ask(client, started, group, client.sequence(), body)
             .await;
         // The run's clock starts after the preload.
         let moments = (Duration::ZERO, Duration::ZERO);
         // Probes write the key that no client uses, so the checker must not see it.
         if key != UNUSED_KEY && question.transaction.is_some() {
-            self.records
-                .transacted(client.number, &question, moments, outcome, answer.as_ref());
+            self.records.transacted(
+                client.number,
+                &question,
+                moments,
+                outcome,
+                response.as_ref(),
+            );
         } else if key != UNUSED_KEY {
-            let result = answer.as_ref().and_then(crate::app::kv::result);
+            let result = response.as_ref().and_then(crate::app::kv::result);
             self.records
                 .remember(client.number, question.operation, moments, outcome, result);
         }

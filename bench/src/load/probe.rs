@@ -91,6 +91,6 @@ async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, within: 
     }
     let question = client.probe(part);
     let asked = caller.call(replica, id, client.sequence(), question.body, within);
-    let answer = asked.await;
-    answer.is_ok_and(|answer| client.outcome(&answer) == Outcome::Done)
+    let response = asked.await;
+    response.is_ok_and(|response| client.outcome(&response) == Outcome::Done)
 }

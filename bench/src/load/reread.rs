@@ -117,11 +117,11 @@ impl<C: Caller> Load<C> {
                 reading.silent[group].store(true, Relaxed);
                 return false;
             }
-            let (outcome, answer) = self
+            let (outcome, response) = self
                 .ask(client, started, group, client.sequence(), question.body)
                 .await;
             if outcome == Outcome::Done {
-                let result = answer.as_ref().and_then(crate::app::kv::result);
+                let result = response.as_ref().and_then(crate::app::kv::result);
                 let moments = (started, self.now());
                 self.records
                     .remember(client.number, question.operation, moments, outcome, result);

@@ -229,7 +229,7 @@ mod tests {
         let items = vec![item(&[7, 9]), store::Item::default(), item(&[7])];
         let answer = Answer::Done(encode(&store::Outcome::Values { items }));
         let read = read.entry(moments, Outcome::Done, Some(&answer));
-        let read = read.expect("it has an answer").read;
+        let read = read.expect("the read has a response").read;
         assert_eq!(read, [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]);
     }
 }

@@ -155,8 +155,8 @@ fn line(run: &Run) -> String {
     cells.extend(FIGURES.map(figure));
     cells.extend(TEXTS.into_iter().map(|name| match name {
         "faults" => {
-            let struck: Vec<_> = run.faults.iter().map(summary::struck).collect();
-            quoted(struck.join("; "))
+            let described: Vec<_> = run.faults.iter().map(summary::describe_fault).collect();
+            quoted(described.join("; "))
         }
         name => field(name),
     }));

@@ -89,7 +89,7 @@ pub(super) fn recovered(fault: &FaultReport) -> Option<String> {
     let resolution = fault.recovery?.resolution_ms;
     Some(format!(
         "{}: {} (known to {resolution:.0} ms)",
-        struck(fault),
+        describe_fault(fault),
         parts.join(", ")
     ))
 }
@@ -140,7 +140,7 @@ pub(super) fn marks(groups: &[Group<'_>]) -> Vec<&'static str> {
 }
 
 /// `kill leader (node 1) at 3.00 s`.
-pub(super) fn struck(fault: &FaultReport) -> String {
+pub(super) fn describe_fault(fault: &FaultReport) -> String {
     let node = fault.node.map(|node| format!(" (node {node})"));
     format!(
         "{} {}{} at {:.2} s",

@@ -250,7 +250,7 @@ mod tests {
         locks.acquire(t(1), 1, vec![5], &mut verdicts);
         locks.acquire(t(2), 2, vec![4, 5], &mut verdicts);
         assert_eq!(verdicts, [Verdict::Granted(t(1)), Verdict::Refused(t(2))]);
-        assert_eq!(locks.held(), 1, "the refused one keeps nothing");
+        assert_eq!(locks.held(), 1, "the rejected transaction holds no lock");
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
 
     /// TP-29: opposite orders do not deadlock at one node, under any policy.
     #[test]
-    fn everything_is_free_when_everybody_is_done() {
+    fn all_locks_are_free_after_all_transactions_end() {
         for policy in [
             LockPolicy::NoWait,
             LockPolicy::WaitDie,

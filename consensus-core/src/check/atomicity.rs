@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn money_in_doubt_is_not_lost_and_nothing_comes_from_nowhere() {
+    fn money_is_conserved_including_amounts_in_doubt() {
         assert_eq!(conserved(300, [100, 100, 100], []), Ok(()));
         assert_eq!(conserved(300, [70, 100, 100], [30]), Ok(()));
         let lost = conserved(300, [70, 100, 100], []).expect_err("30 are missing");

@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_letter_serves_where_the_keyboard_has_no_sign() {
+    fn ascii_letter_can_replace_a_special_symbol() {
         let same = |a: &str, b: &str| assert_eq!(a.parse::<FaultSpec>(), b.parse());
         same("slow:2x10", "slow:2×10");
         same("delay:30ms+-10ms", "delay:30ms±10ms");

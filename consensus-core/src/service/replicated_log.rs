@@ -197,7 +197,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         out.answer(id, answer);
     }
 
-    fn answer_all<P: Protocol>(
+    fn respond_to_all<P: Protocol>(
         &mut self,
         calls: impl IntoIterator<Item = CallId>,
         answer: &Answer,
@@ -272,7 +272,7 @@ where
                     self.fail_as_ahead(index);
                 } else if let Some(reads) = self.reading.remove(&token) {
                     self.ready.entry(index).or_default().extend(reads);
-                    self.answer_ready(out);
+                    self.respond_to_ready(out);
                 }
             }
             Event::LeaderChanged { leader, epoch } => {
@@ -353,8 +353,8 @@ where
     fn shorten_log(&mut self, _now: Time, out: &mut Outbox<P>) {
         // The driver repeats the request while a large snapshot is being written. Do not write the
         // snapshot twice.
-        let is_under_way = self.unsaved.is_none() && self.shortens;
-        if self.limits.snapshot_bytes > 0 && !is_under_way {
+        let is_in_progress = self.unsaved.is_none() && self.shortens;
+        if self.limits.snapshot_bytes > 0 && !is_in_progress {
             self.shortens = true;
             self.request(out);
         }

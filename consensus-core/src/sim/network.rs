@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_link_is_closed_in_one_direction_until_every_closing_is_taken_back() {
+    fn link_is_closed_in_one_direction_until_every_cut_is_undone() {
         let mut network = network(NetworkConfig::constant(7));
         network.close(0, 1);
         network.close(0, 1);

@@ -223,7 +223,7 @@ impl Operation {
         subject: &mut dyn Subject<'a>,
         plan: WorldPlan<'_>,
     ) -> Result<(Box<dyn AnyWorld + 'a>, Operator), String> {
-        let (seed, founders) = (plan.seed, plan.founders);
+        let (seed, initial_members) = (plan.seed, plan.initial_members);
         let mut chance = Chance::new(seed, purpose::OPERATED_WORLD);
         let mut world = subject.world(plan, self.duties.mixes.then_some(&mut chance))?;
         let bootstrap = match chance.below(3) {
@@ -237,7 +237,7 @@ impl Operation {
         let is_initial: Vec<_> = world
             .members
             .iter()
-            .map(|it| founders.contains(it))
+            .map(|it| initial_members.contains(it))
             .collect();
         identities.bootstrap(&is_initial);
         world.identities = Some(identities);

@@ -234,7 +234,7 @@ impl<'a> Phases<'a> {
         let mut judged = self.workload.judge()?;
         judged.extend(self.judge_members()?);
         if self.has_sessions {
-            judged.push(("answers", self.check_answers()?));
+            judged.push(("answers", self.check_responses()?));
         }
         judged.push((
             "liveness",
@@ -352,7 +352,7 @@ impl<'a> Phases<'a> {
 
     /// Checks that no node left a call without a response while it completed a later one. Returns
     /// the number of calls.
-    fn check_answers(&self) -> Result<u64, Violation> {
+    fn check_responses(&self) -> Result<u64, Violation> {
         let mut unanswered = self.received.iter().filter(|call| call.answer.is_none());
         let overtaken = unanswered.find_map(|call| Some((call, call.overtaken_by?)));
         if let Some((call, later)) = overtaken {

@@ -158,17 +158,18 @@ pub(super) fn run_subject(
         nodes: all,
         ..Outcome::default()
     };
-    let (founders, members) = match first_nodes(count).and_then(|it| Ok((it, first_nodes(all)?))) {
-        Ok(both) => both,
-        Err(e) => return refuse(outcome, &e),
-    };
-    let drawn = subject.draw(seed, &founders);
+    let (initial_members, members) =
+        match first_nodes(count).and_then(|it| Ok((it, first_nodes(all)?))) {
+            Ok(both) => both,
+            Err(e) => return refuse(outcome, &e),
+        };
+    let drawn = subject.draw(seed, &initial_members);
     let needed = match workload {
         // Only the operator knows which disks the group can afford to lose.
         _ if operation.is_some() => all,
         // Transfers concern all nodes, and in the end each has to report its accounts.
         None if contract == Contract::AtomicCommit => count,
-        _ => subject.needed(&founders),
+        _ => subject.needed(&initial_members),
     };
     let budget = all.saturating_sub(needed);
     let outside = drawn.outside;
@@ -185,7 +186,7 @@ pub(super) fn run_subject(
     let has_test_service = subject.has_test_service();
     let plan = WorldPlan {
         seed,
-        founders: &founders,
+        initial_members: &initial_members,
         members,
         config: world_config,
         group: None,

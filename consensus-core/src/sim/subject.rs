@@ -15,7 +15,7 @@ use core::time::Duration;
 pub(super) struct WorldPlan<'a> {
     pub(super) seed: u64,
     /// The initial members.
-    pub(super) founders: &'a Members,
+    pub(super) initial_members: &'a Members,
     /// All nodes.
     pub(super) members: Members,
     pub(super) config: WorldConfig,
@@ -46,7 +46,7 @@ pub(super) trait Subject<'a> {
     fn has_test_service(&self) -> bool;
 
     /// Draws the options that the methods below use.
-    fn draw(&mut self, seed: u64, founders: &Members) -> Drawn;
+    fn draw(&mut self, seed: u64, initial_members: &Members) -> Drawn;
 
     /// [`Algorithm::needed`].
     fn needed(&self, members: &Members) -> usize;
@@ -105,8 +105,8 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
         self.serves.is_some()
     }
 
-    fn draw(&mut self, seed: u64, founders: &Members) -> Drawn {
-        self.options = draw_options::<A>(seed, founders);
+    fn draw(&mut self, seed: u64, initial_members: &Members) -> Drawn {
+        self.options = draw_options::<A>(seed, initial_members);
         (self.adjust)(&mut self.options);
         Drawn {
             options: format!("{:?}", self.options),
@@ -127,7 +127,7 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
     ) -> Result<Box<dyn AnyWorld + 'a>, String> {
         let (count, options) = (plan.members.count(), self.options.clone());
         let nodes = (plan.seed, plan.members);
-        let mut world = World::founded_by(plan.founders, nodes, options, plan.config)?;
+        let mut world = World::founded_by(plan.initial_members, nodes, options, plan.config)?;
         world.env.shares_machines = plan.group.is_some();
         world.plant = self.plant;
         if let Some(prepare) = self.prepare {

@@ -145,11 +145,11 @@ pub fn serve_disk_commands(
         for line in std::io::stdin().lines().map_while(Result::ok) {
             let command = serde_json::from_str(&line).map_err(|error| error.to_string());
             let obeyed = command.and_then(|DiskCommand { disk }| obey(&disk));
-            let answer = DiskAnswer {
+            let response = DiskAnswer {
                 waited: obeyed == Ok(true),
                 refused: obeyed.err(),
             };
-            if say(&answer).is_err() {
+            if say(&response).is_err() {
                 break;
             }
         }

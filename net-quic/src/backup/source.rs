@@ -1,7 +1,7 @@
 //! Copies a log backup from a source node, and moves to another node when the source fails.
 
 use super::{
-    ANSWERED_WITHIN, Backup, BackupError, BackupOptions, BackupProgress, PAUSE, SnapshotError,
+    Backup, BackupError, BackupOptions, BackupProgress, PAUSE, RESPONSE_TIMEOUT, SnapshotError,
     pace, progress::Observer, seen, target::AsyncTarget,
 };
 use crate::transport::call::ClientRequest;
@@ -131,7 +131,7 @@ impl Download<'_> {
         let mut health = SourceHealth::new(node, self.from);
         loop {
             sleep(CHECK_EVERY).await;
-            let status = self.client.inspect(node, ANSWERED_WITHIN).await;
+            let status = self.client.inspect(node, RESPONSE_TIMEOUT).await;
             self.unresponsive.note(node, &status);
             let Some((error, since)) = health.check(status) else {
                 continue;

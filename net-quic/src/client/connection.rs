@@ -7,7 +7,7 @@ use crate::transport::close;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
 use crate::transport::frame::Frames;
-use crate::transport::handshake::{Established, Refused};
+use crate::transport::handshake::{CloseReason, Established};
 use crate::transport::responses::Parts;
 use crate::transport::send_queue::{Pushed, SendQueue};
 use crate::transport::stats::Counter;
@@ -65,7 +65,7 @@ pub(crate) struct ClientConnection {
     is_used: AtomicBool,
     started: Instant,
     /// When the node last served a call as leader, in microseconds since `started`.
-    answered: AtomicU64,
+    last_response: AtomicU64,
     /// When the node was last asked to report each group's leader.
     asked: Mutex<SortedMap<GroupId, Instant>>,
     /// Pending calls by request ID. `None` once the connection is lost.
@@ -87,15 +87,15 @@ impl Drop for Task {
 pub(crate) struct PendingResponse<'a> {
     connection: &'a ClientConnection,
     id: u64,
-    answered: oneshot::Receiver<ClientResponse>,
+    receiver: oneshot::Receiver<ClientResponse>,
 }
 
 impl Future for PendingResponse<'_> {
     type Output = Result<ClientResponse, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answered = ready!(Pin::new(&mut self.answered).poll(context));
-        Poll::Ready(answered.map_err(|_| CallError::Disconnected(self.connection.node)))
+        let received = ready!(Pin::new(&mut self.receiver).poll(context));
+        Poll::Ready(received.map_err(|_| CallError::Disconnected(self.connection.node)))
     }
 }
 
@@ -137,7 +137,7 @@ impl ClientConnection {
             replaced: Notify::new(),
             is_used: AtomicBool::new(false),
             started: Instant::now(),
-            answered: AtomicU64::new(0),
+            last_response: AtomicU64::new(0),
             asked: Mutex::default(),
             waiting: Mutex::new(Some(BTreeMap::new())),
         });
@@ -214,17 +214,17 @@ impl ClientConnection {
     }
 
     /// Records that the node has served a call as leader.
-    pub(crate) fn note_answer(&self) {
+    pub(crate) fn note_response(&self) {
         let at = self.started.elapsed().as_micros() as u64;
-        self.answered.store(at, Relaxed);
+        self.last_response.store(at, Relaxed);
     }
 
     /// Whether the node has served any call during the second half of the time since `sent`. If so,
     /// it is slow rather than down.
-    pub(crate) fn has_answered_lately(&self, sent: Instant) -> bool {
+    pub(crate) fn has_responded_recently(&self, sent: Instant) -> bool {
         let lately = self.started.elapsed().saturating_sub(sent.elapsed() / 2);
-        let answered = self.answered.load(Relaxed);
-        answered > 0 && Duration::from_micros(answered) >= lately
+        let last_response = self.last_response.load(Relaxed);
+        last_response > 0 && Duration::from_micros(last_response) >= lately
     }
 
     /// Rate-limits leader queries from callers that are waiting on another node. Each response is
@@ -262,11 +262,11 @@ impl ClientConnection {
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<PendingResponse<'_>, CallError> {
         let id = self.next.fetch_add(1, Relaxed);
-        let (answer, answered) = oneshot::channel();
+        let (answer, receiver) = oneshot::channel();
         let pending = PendingResponse {
             connection: self,
             id,
-            answered,
+            receiver,
         };
         if self.queue.unsent() > UNSENT_MAX {
             let busy = Answer::Refused(Refusal::Busy);
@@ -300,14 +300,14 @@ impl ClientConnection {
     }
 
     /// Dispatches responses to their callers until the connection is lost.
-    async fn listen(&self, mut frames: Frames, directory: &Directory) -> Refused {
+    async fn listen(&self, mut frames: Frames, directory: &Directory) -> CloseReason {
         let mut parts = Parts::default();
         let listening = async {
             loop {
                 while let Some(frame) = frames.next()? {
                     let response = ClientResponse::decode(frame);
                     let bad = |error: consensus_core::DecodeError| {
-                        Refused::new(Counter::Undecodable, error.to_string())
+                        CloseReason::new(Counter::Undecodable, error.to_string())
                     };
                     let response = match response.map_err(bad)? {
                         ClientResponse::Group { view } => {
@@ -342,7 +342,7 @@ impl ClientConnection {
                     }
                 }
                 if !frames.fill().await? {
-                    return Err(Refused::new(
+                    return Err(CloseReason::new(
                         Counter::PeersLost,
                         "the node ended the stream",
                     ));

@@ -244,11 +244,11 @@ impl Connector {
         });
         let connection = connected.await.map_err(|why| why.join("; "))?;
         let established = handshake::dialled(&connection, &self.hello, &self.limits, node).await;
-        let established = established.map_err(|refused| {
+        let established = established.map_err(|close_reason| {
             // Read the node's close reason first, because closing overwrites it.
             let told = connection.close_reason().map(|reason| reason.to_string());
-            connection.close(close::CLOSED, refused.why.as_bytes());
-            told.unwrap_or(refused.why)
+            connection.close(close::CLOSED, close_reason.why.as_bytes());
+            told.unwrap_or(close_reason.why)
         })?;
         let directory = Arc::clone(&self.directory);
         Ok(ClientConnection::start(

@@ -431,7 +431,7 @@ mod tests {
         }
     }
 
-    fn founders() -> Directory {
+    fn with_initial_members() -> Directory {
         let directory = Directory::default();
         for node in 1..=3 {
             directory.tell(NodeId(node), Ok(host(node)));
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn new_member_is_learned_and_configured_addresses_take_precedence() {
-        let directory = founders();
+        let directory = with_initial_members();
         directory.learn(view(1, Some(4), 9, &[2, 4]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));
         assert_eq!(
@@ -463,7 +463,7 @@ mod tests {
     /// Nodes 2 and 4 share group 7, and no node has group 0.
     #[test]
     fn a_node_of_another_group_is_kept_when_one_without_that_group_reports() {
-        let directory = founders();
+        let directory = with_initial_members();
         let _seven = directory.leader(GroupId(7));
         directory.learn(view(0, None, 0, &[2, 4]));
         directory.learn(view(0, None, 0, &[1, 2, 3]));
@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn a_node_may_have_several_addresses_from_the_program() {
-        let directory = founders();
+        let directory = with_initial_members();
         directory.add(NodeId(2), host(22));
         directory.add(NodeId(5), host(5));
         directory.learn(view(1, None, 9, &[2]));
@@ -482,8 +482,8 @@ mod tests {
     }
 
     #[test]
-    fn old_news_changes_nothing() {
-        let directory = founders();
+    fn stale_view_changes_nothing() {
+        let directory = with_initial_members();
         directory.learn(view(7, Some(4), 9, &[2, 4]));
         directory.learn(view(3, Some(2), 0, &[1, 2, 3]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));

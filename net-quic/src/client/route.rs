@@ -112,7 +112,7 @@ impl Drop for Waiting<'_> {
     /// If the caller cancels a call to an unresponsive node before it times out, moves the client
     /// on to another node. Otherwise later callers would wait for the same node.
     fn drop(&mut self) {
-        let is_silent = || !self.connection.has_answered_lately(self.sent);
+        let is_silent = || !self.connection.has_responded_recently(self.sent);
         let patience = SILENCE.max(self.connection.round_trip() * SILENT_ROUND_TRIPS);
         if !self.has_ended && self.sent.elapsed() >= patience && is_silent() {
             self.client
@@ -215,7 +215,7 @@ impl Client {
                     // stuck. Move on if it has served none recently.
                     Refusal::Busy
                         if !connection
-                            .has_answered_lately(sent.checked_sub(BUSY).unwrap_or(sent)) =>
+                            .has_responded_recently(sent.checked_sub(BUSY).unwrap_or(sent)) =>
                     {
                         directory.leave(leader, at);
                         return Ok(Answer::Refused(refusal));
@@ -229,7 +229,7 @@ impl Client {
                     other => return Ok(Answer::Refused(other)),
                 },
                 Ok(answer) => {
-                    connection.note_answer();
+                    connection.note_response();
                     leader.prefer(at);
                     return Ok(answer);
                 }
@@ -241,7 +241,7 @@ impl Client {
                     // Stay with a leader that is only slow: being redirected back by the other
                     // nodes would slow it further.
                     let is_gone = match error {
-                        CallError::Timeout => !connection.has_answered_lately(sent),
+                        CallError::Timeout => !connection.has_responded_recently(sent),
                         CallError::Disconnected(_) => true,
                         _ => false,
                     };
@@ -332,7 +332,7 @@ impl Client {
         let changed = async {
             let misrouted = async {
                 sleep_until(silent).await;
-                while connection.has_answered_lately(asked) {
+                while connection.has_responded_recently(asked) {
                     sleep(SILENCE).await;
                 }
                 self.other_known_leader(node, until).await
@@ -509,8 +509,11 @@ mod tests {
         let hint = |node: Option<u16>| Answer::Refused(Refusal::NotLeader(node.map(NodeId)));
         for is_old_leader_up in [true, false] {
             let (mut nodes, client) = nodes(5);
-            let answers = [None, Some(1), Some(1), Some(5)].map(hint);
-            for (node, answer) in nodes.iter().zip(answers.into_iter().chain([done.clone()])) {
+            let responses = [None, Some(1), Some(1), Some(5)].map(hint);
+            for (node, answer) in nodes
+                .iter()
+                .zip(responses.into_iter().chain([done.clone()]))
+            {
                 node.serve(Answers(answer), String::new);
             }
             if !is_old_leader_up {

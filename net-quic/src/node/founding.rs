@@ -219,7 +219,7 @@ impl BootstrapFile {
     pub(super) fn add_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
         let mut founding = self.founding.clone();
         for (node, disk) in disks {
-            let is_founder = match &founding.founders {
+            let is_initial_member = match &founding.founders {
                 Founders::Nodes(founders) => founders.contains(node),
                 // Nodes that were added later say so in their hello and are not reported here. A
                 // readmitted node that is still blank may be, but the log lists its disk.
@@ -227,7 +227,7 @@ impl BootstrapFile {
                 // The file of a shared host, whose groups have different initial members.
                 Founders::Unknown => true,
             };
-            if is_founder {
+            if is_initial_member {
                 let known = founding.disks.entry(*node).or_insert(*disk);
                 if is_unknown(known) {
                     *known = *disk;

@@ -54,7 +54,7 @@ mod tests {
     use tokio::{sync::mpsc, time::sleep};
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_time_without_a_leader_is_warned_of_once() {
+    async fn long_leaderless_period_logs_one_warning() {
         let (leads, led) = watch::channel((Epoch::ZERO, None));
         let (warned, mut warnings) = mpsc::unbounded_channel();
         tokio::spawn(watch_leader(led, move || warned.send(()).unwrap()));

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preferred_node_that_fails_again_and_again_is_tried_ever_more_seldom() {
+    fn preferred_node_that_keeps_failing_is_retried_with_backoff() {
         let mut preference = preferring(3);
         let mut waits = Vec::new();
         for _ in 0..9 {
@@ -344,7 +344,7 @@ mod tests {
 
     /// Otherwise a few outages over months would delay every later transfer by 15 minutes.
     #[test]
-    fn a_preferred_node_that_has_led_for_long_is_tried_as_soon_as_at_first() {
+    fn backoff_resets_after_a_long_leadership() {
         let mut preference = preferring(3);
         for _ in 0..5 {
             assert!(checks(&mut preference, 0).is_some());

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_warned_about_thirty_days_seven_days_and_a_day_before_its_end() {
+    fn warnings_come_30_days_7_days_and_1_day_before_expiry() {
         assert_eq!(warnings(90), [30, 7, 1]);
         assert_eq!(warnings(20), [20, 7, 1]);
         assert_eq!(warnings(1), [1]);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_reading_of_the_clock_keeps_no_later_warning_back() {
+    fn wrong_clock_reading_suppresses_no_later_warning() {
         assert_eq!(next(60 * DAY, Some(DAY)), Some((30 * DAY, 30 * DAY)));
         assert_eq!(next(5 * DAY, Some(DAY)), Some((Duration::ZERO, 7 * DAY)));
     }

@@ -510,7 +510,7 @@ mod tests {
 
     /// The operator has to renew an expiring intermediate CA too.
     #[test]
-    fn an_identity_ends_with_the_first_certificate_that_others_verify_and_that_ends() {
+    fn identity_expires_with_the_earliest_certificate_that_peers_verify() {
         let [root, other] = ["root", "other"].map(|name| certificate(name, name, 2099));
         let own = certificate("client", "between", 2060);
         // A renewal may leave the old certificate in the file.

@@ -2,7 +2,7 @@
 
 use crate::pki::identity::Role;
 use crate::transport::close;
-use crate::transport::handshake::{self, Established, Refused};
+use crate::transport::handshake::{self, CloseReason, Established};
 use crate::transport::probe;
 use crate::transport::quota::Quota;
 use crate::transport::server::Serve;
@@ -183,11 +183,11 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
             client(&shared, connection, established, admitted).await
         }
         // `admit_client` has already logged the cases that an operator can fix.
-        Err(refused) if refused.counter == Counter::TurnedAway => {
+        Err(close_reason) if close_reason.counter == Counter::TurnedAway => {
             shared.stats.add(Counter::TurnedAway, 1);
-            refused.tell(&connection);
+            close_reason.tell(&connection);
         }
-        Err(refused) => refused.close(&connection, &shared.stats, address.ip()),
+        Err(close_reason) => close_reason.close(&connection, &shared.stats, address.ip()),
     }
 }
 
@@ -215,12 +215,12 @@ fn protocol(connection: &Connection) -> Option<Vec<u8>> {
 async fn establish(
     shared: &Arc<Shared>,
     connection: &Connection,
-) -> Result<(Established, Option<AdmittedClient>), Refused> {
+) -> Result<(Established, Option<AdmittedClient>), CloseReason> {
     let is_peer = match protocol(connection).as_deref() {
         Some(tls::PEER) => true,
         Some(tls::CLIENT) => false,
         _ => {
-            return Err(Refused::new(
+            return Err(CloseReason::new(
                 Counter::UnknownVersion,
                 "no known protocol was offered",
             ));
@@ -238,12 +238,12 @@ async fn establish(
             "a certificate of {} may not speak the protocol of {protocol}",
             name.role
         );
-        return Err(Refused::new(Counter::RoleRefused, why));
+        return Err(CloseReason::new(Counter::RoleRefused, why));
     }
     let hello = &shared.hello_to(name.role);
     if name.role == Role::Node(hello.node) {
         let why = "the connection shows this node's own certificate";
-        return Err(Refused::new(Counter::IdentityMismatch, why));
+        return Err(CloseReason::new(Counter::IdentityMismatch, why));
     }
     let admit = || {
         shared.check_revoked(connection)?;
@@ -261,8 +261,11 @@ struct AdmittedClient {
     slots: (Slot, KeyedSlot<Vec<u8>>),
 }
 
-fn admit_client(shared: &Arc<Shared>, connection: &Connection) -> Result<AdmittedClient, Refused> {
-    let turned_away = |why: &str| Refused::new(Counter::TurnedAway, why);
+fn admit_client(
+    shared: &Arc<Shared>,
+    connection: &Connection,
+) -> Result<AdmittedClient, CloseReason> {
+    let turned_away = |why: &str| CloseReason::new(Counter::TurnedAway, why);
     let slots = slots(shared, connection).map_err(|why| {
         let from = connection.remote_address().ip();
         let told = format!("{why}: raise `Limits::clients`, or `clients` in the node's file");
@@ -302,13 +305,13 @@ async fn client(
 ) {
     shared.stats.add(Counter::ClientsConnected, 1);
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
-    let refused = service
+    let close_reason = service
         .run(Arc::clone(shared), connection.clone(), established)
         .await;
     drop(slots);
-    match refused {
-        Some(refused) => {
-            refused.close(&connection, &shared.stats, connection.remote_address().ip())
+    match close_reason {
+        Some(close_reason) => {
+            close_reason.close(&connection, &shared.stats, connection.remote_address().ip())
         }
         None => connection.close(close::CLOSED, b"good-bye"),
     }

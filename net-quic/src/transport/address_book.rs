@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_is_left_out_once_that_is_certain() {
+    fn removed_node_is_dropped_once_its_removal_is_certain() {
         let book = book(&[bare(1), bare(2)], true);
         assert!(!book.all(NodeId(1)).contains_key(&NodeId(3)));
         assert!(book.all(NodeId(3)).contains_key(&NodeId(1)));
@@ -294,7 +294,7 @@ mod tests {
         );
         book.group(with(&[bare(1), bare(2)], 12, true));
         let all = book.all(NodeId(1));
-        assert!(all.contains_key(&NodeId(4)), "it may wait for answers");
+        assert!(all.contains_key(&NodeId(4)), "it may wait for responses");
         book.part();
         assert!(!book.all(NodeId(1)).contains_key(&NodeId(4)));
     }
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn where_no_node_can_be_reached_counts_for_nothing() {
+    fn unusable_address_is_ignored() {
         let everywhere: SocketAddr = ([0, 0, 0, 0], 20).into();
         let moved = member(NodeId(2), DiskId::default(), everywhere);
         let all = book(&[bare(1), moved], true).all(NodeId(1));

@@ -198,12 +198,12 @@ pub(crate) async fn ask(
 ) -> Result<TransferMessage, BulkError> {
     let opened = timeout(deadline, connection.open_bi()).await;
     let opened = opened.map_err(|_| BulkError::Queued(deadline))?;
-    let (mut stream, answers) = opened.map_err(lost)?;
+    let (mut stream, responses) = opened.map_err(lost)?;
     write_message(&mut stream, question).await?;
-    let mut answers = Frames::new(answers, MESSAGE_BYTES_MAX, deadline);
-    match read_message(&mut answers, deadline).await? {
+    let mut responses = Frames::new(responses, MESSAGE_BYTES_MAX, deadline);
+    match read_message(&mut responses, deadline).await? {
         Some(TransferMessage::No { why }) => Err(BulkError::Refused(why)),
-        Some(answer) => Ok(answer),
+        Some(response) => Ok(response),
         None => Err(unexpected(None)),
     }
 }
@@ -270,7 +270,7 @@ async fn offer(
     // protocol, which may have a newer snapshot by then.
     let opened = timeout(deadline, connection.open_bi()).await;
     let opened = opened.map_err(|_| BulkError::Queued(deadline))?;
-    let (mut stream, answers) = opened.map_err(lost)?;
+    let (mut stream, responses) = opened.map_err(lost)?;
     let _ = stream.set_priority(PRIORITY);
     let offer = TransferMessage::Offer {
         group: transfers.group,
@@ -278,16 +278,16 @@ async fn offer(
         manifest: manifest.clone(),
     };
     write_message(&mut stream, &offer).await?;
-    let mut answers = Frames::new(answers, MESSAGE_BYTES_MAX, deadline);
-    let answer = match read_message(&mut answers, deadline).await {
+    let mut responses = Frames::new(responses, MESSAGE_BYTES_MAX, deadline);
+    let response = match read_message(&mut responses, deadline).await {
         // The receiver is still writing or verifying the bytes from the lost connection, and
         // replies only afterwards.
         Err(BulkError::Stalled(waited)) if transfers.moved(to, manifest.id) > 0 => {
             return Err(BulkError::Queued(waited));
         }
-        answer => answer?,
+        response => response?,
     };
-    let offset = match answer {
+    let offset = match response {
         Some(TransferMessage::Go { offset }) => offset,
         Some(TransferMessage::Have) => return Ok(()),
         Some(TransferMessage::No { why }) => return Err(BulkError::Refused(why)),
@@ -295,7 +295,7 @@ async fn offer(
     };
     let sent = AtomicU64::new(offset);
     let writing = write(shared, stream, file, &sent);
-    let reading = progress(transfers, &mut answers, to, manifest.id, deadline);
+    let reading = progress(transfers, &mut responses, to, manifest.id, deadline);
     match tokio::try_join!(writing, reading) {
         Ok(((), ())) => Ok(()),
         Err(BulkError::Refused(why)) if sent.load(Relaxed) == manifest.size => {
@@ -342,13 +342,13 @@ async fn write(
 /// Reads the receiver's progress reports until it has the whole snapshot.
 async fn progress(
     transfers: &SnapshotTransfers,
-    answers: &mut Frames,
+    responses: &mut Frames,
     to: NodeId,
     id: SnapshotId,
     deadline: Duration,
 ) -> Result<(), BulkError> {
     loop {
-        match read_message(answers, deadline).await? {
+        match read_message(responses, deadline).await? {
             Some(TransferMessage::At { bytes }) => transfers.sent(to, id, bytes),
             Some(TransferMessage::Whole) => return Ok(()),
             Some(TransferMessage::No { why }) => return Err(BulkError::Refused(why)),
@@ -377,7 +377,7 @@ mod tests {
     use consensus_core::Index;
 
     #[test]
-    fn every_message_survives_the_wire() {
+    fn every_message_round_trips() {
         let manifest = Manifest {
             id: SnapshotId(3 << 64 | 9),
             index: Index(9),

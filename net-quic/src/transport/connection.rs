@@ -5,7 +5,7 @@ use crate::transport::close::{CLOSED, DROPPED};
 use crate::transport::cluster_settings::{ConnectionId, Verdict, exchange::Exchange};
 use crate::transport::frame::Frames;
 use crate::transport::group::Delivered;
-use crate::transport::handshake::{Established, Refused};
+use crate::transport::handshake::{CloseReason, Established};
 use crate::transport::hello::Admission;
 use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, place};
 use crate::transport::shared::Shared;
@@ -40,28 +40,29 @@ pub(crate) async fn run(
             shared.stats.add(Counter::PeersConnected, 1);
             bulk::admit(&connection, &shared.limits);
             tracing::info!(peer = %node, boot = %established.hello.boot, "connected");
-            let refused = serve(shared, &connection, &peer, established, epochs, is_ours).await;
+            let close_reason =
+                serve(shared, &connection, &peer, established, epochs, is_ours).await;
             if peer.lose_connection(&connection, epochs) {
                 match graceful_close_reason(&connection) {
                     Some(why) => {
-                        shared.stats.add(refused.counter, 1);
+                        shared.stats.add(close_reason.counter, 1);
                         tracing::info!(peer = %node, "the node closed the connection: {why}");
                     }
-                    None => refused.close(&connection, &shared.stats, node),
+                    None => close_reason.close(&connection, &shared.stats, node),
                 }
                 shared.unreachable(node);
             } else if matches!(
-                refused.counter,
+                close_reason.counter,
                 Counter::PeersLost | Counter::CertificateExpired
             ) {
                 // A newer connection has replaced this one, perhaps with a renewed certificate, so
                 // the peer is still reachable.
                 connection.close(CLOSED, b"replaced by a newer connection");
             } else {
-                refused.close(&connection, &shared.stats, node);
+                close_reason.close(&connection, &shared.stats, node);
             }
         }
-        Err(refused) => refused.close(&connection, &shared.stats, node),
+        Err(close_reason) => close_reason.close(&connection, &shared.stats, node),
     }
 }
 
@@ -83,13 +84,13 @@ async fn attach(
     peer: &Peer,
     established: &Established,
     is_ours: bool,
-) -> Result<[u64; 3], Refused> {
+) -> Result<[u64; 3], CloseReason> {
     let is_regular = if is_ours {
         shared.hello.node < peer.node
     } else {
         peer.node < shared.hello.node
     };
-    let lost = |error: String| Refused::new(Counter::PeersLost, error);
+    let lost = |error: String| CloseReason::new(Counter::PeersLost, error);
     let mut streams = Vec::with_capacity(CLASSES.len());
     for (place, class) in CLASSES.into_iter().enumerate() {
         let open = timeout(shared.limits.handshake_deadline, connection.open_uni());
@@ -112,8 +113,8 @@ async fn attach(
         streams,
         &shared.disk_policy(peer.node),
     );
-    let taken = taken.map_err(|refused| {
-        let counter = match refused {
+    let taken = taken.map_err(|close_reason| {
+        let counter = match close_reason {
             ConnectionRejected::StaleBoot | ConnectionRejected::OldCopy { .. } => {
                 Counter::StaleBoot
             }
@@ -122,7 +123,7 @@ async fn attach(
             }
             ConnectionRejected::Duplicate => Counter::Duplicate,
         };
-        Refused::new(counter, refused.to_string())
+        CloseReason::new(counter, close_reason.to_string())
     })?;
     shared.end_outdated(connection, established);
     // Before any stream of the connection is read.
@@ -174,8 +175,8 @@ async fn serve(
     established: Established,
     epochs: [u64; 3],
     is_ours: bool,
-) -> Refused {
-    let mut tasks: JoinSet<Result<(), Refused>> = JoinSet::new();
+) -> CloseReason {
+    let mut tasks: JoinSet<Result<(), CloseReason>> = JoinSet::new();
     for (place, epoch) in epochs.into_iter().enumerate() {
         let peer = Arc::clone(peer);
         tasks.spawn(async move {
@@ -199,30 +200,30 @@ async fn serve(
     tokio::pin!(age, revoked, exchanging);
     loop {
         tokio::select! {
-            refused = &mut age => return refused,
-            refused = &mut revoked => return refused,
-            refused = &mut exchanging => return refused,
+            close_reason = &mut age => return close_reason,
+            close_reason = &mut revoked => return close_reason,
+            close_reason = &mut exchanging => return close_reason,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
                     let opened = Arc::clone(&opened);
                     tasks.spawn(async move { read(&shared, &peer, source, stream, &opened).await });
                 }
-                Err(error) => return Refused::new(Counter::PeersLost, error.to_string()),
+                Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
             stream = connection.accept_bi() => match stream {
-                Ok((answers, stream)) => {
+                Ok((responses, stream)) => {
                     let shared_too = Arc::clone(shared);
                     // This task outlives the connection, so that data already received is still
                     // written.
-                    shared.spawn(bulk::receive(shared_too, peer.node, answers, stream));
+                    shared.spawn(bulk::receive(shared_too, peer.node, responses, stream));
                 }
-                Err(error) => return Refused::new(Counter::PeersLost, error.to_string()),
+                Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
             Some(ended) = tasks.join_next() => match ended {
                 Ok(Ok(())) => {}
-                Ok(Err(refused)) => return refused,
-                Err(error) => return Refused::new(Counter::PeersLost, error.to_string()),
+                Ok(Err(close_reason)) => return close_reason,
+                Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
         }
     }
@@ -230,7 +231,7 @@ async fn serve(
 
 /// Waits until the connection reaches its maximum age or the peer's certificate expires. The dialer
 /// normally replaces it earlier: see `dial`.
-async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> Refused {
+async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> CloseReason {
     let left = not_after.duration_since(platform::wall_clock());
     let left = left.unwrap_or_default();
     let most = shared.limits.connection_age;
@@ -241,10 +242,10 @@ async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> Refused {
     };
     if left < most {
         sleep(left).await;
-        return Refused::new(Counter::CertificateExpired, "the certificate has expired");
+        return CloseReason::new(Counter::CertificateExpired, "the certificate has expired");
     }
     sleep(most).await;
-    Refused::new(
+    CloseReason::new(
         Counter::PeersLost,
         "the connection has reached its maximum age",
     )
@@ -265,17 +266,17 @@ async fn read(
     source: Source,
     mut stream: RecvStream,
     opened: &Mutex<[bool; 3]>,
-) -> Result<(), Refused> {
+) -> Result<(), CloseReason> {
     let mut first = [0];
     let begun = timeout(shared.limits.frame_deadline, stream.read_exact(&mut first)).await;
     let begun =
-        begun.map_err(|_| Refused::new(Counter::FrameTimeout, "a stream without a class"))?;
-    begun.map_err(|error| Refused::new(Counter::PeersLost, error.to_string()))?;
+        begun.map_err(|_| CloseReason::new(Counter::FrameTimeout, "a stream without a class"))?;
+    begun.map_err(|error| CloseReason::new(Counter::PeersLost, error.to_string()))?;
     let class = CLASSES
         .into_iter()
         .find(|class| class_byte(*class) == first[0]);
     let class = class.ok_or_else(|| {
-        Refused::new(
+        CloseReason::new(
             Counter::Undecodable,
             format!("unknown class {} of a stream", first[0]),
         )
@@ -285,7 +286,7 @@ async fn read(
         std::mem::replace(&mut opened[place(class)], true)
     };
     if twice {
-        return Err(Refused::new(
+        return Err(CloseReason::new(
             Counter::Undecodable,
             "two streams of one class",
         ));
@@ -321,10 +322,10 @@ async fn read(
 }
 
 /// Splits a frame into its group ID and its message.
-fn split(mut frame: Bytes) -> Result<(GroupId, Bytes), Refused> {
+fn split(mut frame: Bytes) -> Result<(GroupId, Bytes), CloseReason> {
     let mut input = Decoder::new(frame.clone());
     let group = GroupId::take(&mut input);
-    let group = group.map_err(|error| Refused::new(Counter::Undecodable, error.to_string()))?;
+    let group = group.map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))?;
     let message = frame.split_off(frame.len() - input.remaining());
     Ok((group, message))
 }
@@ -361,7 +362,7 @@ async fn deliver(
     source: Source,
     group: GroupId,
     batch: &mut Vec<Bytes>,
-) -> Result<(), Refused> {
+) -> Result<(), CloseReason> {
     let Some(handler) = shared.group(group) else {
         shared.stats.add(Counter::UnknownGroup, batch.len() as u64);
         batch.clear();
@@ -378,11 +379,11 @@ async fn deliver(
         Ok(Delivered::Stale(count)) => {
             // Closing the connection counts one more.
             shared.stats.add(Counter::StaleBoot, count as u64 - 1);
-            Err(Refused::new(
+            Err(CloseReason::new(
                 Counter::StaleBoot,
                 "a frame from before the node's restart",
             ))
         }
-        Err(error) => Err(Refused::new(Counter::Undecodable, error.to_string())),
+        Err(error) => Err(CloseReason::new(Counter::Undecodable, error.to_string())),
     }
 }

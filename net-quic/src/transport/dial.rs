@@ -5,7 +5,7 @@
 use crate::pki::identity::dns;
 use crate::transport::connection;
 use crate::transport::deadline;
-use crate::transport::handshake::{self, Established, Refused};
+use crate::transport::handshake::{self, CloseReason, Established};
 use crate::transport::host_address::{HostAddress, canonical};
 use crate::transport::peer::Peer;
 use crate::transport::race;
@@ -56,7 +56,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut pause = shortest;
     let mut attempt = 0;
     // The address that last worked is tried first.
-    let mut answered = None;
+    let mut last_reached = None;
     // A connection that this node dialed and that is due for replacement. Keep trying while it is
     // open, because the peer may be unable to dial.
     let mut old: Option<Connection> = None;
@@ -72,7 +72,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
         let is_long = attempt % LONG_EVERY == LONG_EVERY - 1;
         let changed = peer.changed.notified();
         let dialled = tokio::select! {
-            dialled = dial(&shared, &peer, &hosts, answered, is_long) => dialled,
+            dialled = dial(&shared, &peer, &hosts, last_reached, is_long) => dialled,
             // The peer's addresses have changed, so abandon the attempt.
             () = moved(&peer, &hosts, changed) => {
                 pause = shortest;
@@ -82,7 +82,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
         match dialled {
             Ok((connection, established)) => {
                 attempt = 0;
-                answered = Some(canonical(connection.remote_address()));
+                last_reached = Some(canonical(connection.remote_address()));
                 old = None;
                 if hold(&shared, connection.clone(), established, own_expiry).await {
                     old = Some(connection);
@@ -92,13 +92,13 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
                     pause = shortest;
                 }
             }
-            Err(refused) => {
+            Err(close_reason) => {
                 attempt += 1;
                 // Do not log a peer that is merely down. It is retried indefinitely.
-                if !is_unreachable(&refused) {
+                if !is_unreachable(&close_reason) {
                     shared
                         .stats
-                        .refuse(refused.counter, peer.node, &refused.why);
+                        .refuse(close_reason.counter, peer.node, &close_reason.why);
                 }
             }
         }
@@ -186,9 +186,9 @@ async fn dial(
     shared: &Shared,
     peer: &Peer,
     hosts: &[HostAddress],
-    answered: Option<SocketAddr>,
+    last_reached: Option<SocketAddr>,
     is_long: bool,
-) -> Result<(Connection, Established), Refused> {
+) -> Result<(Connection, Established), CloseReason> {
     let mut addresses = shared.resolve(hosts).await;
     let has_any = !addresses.is_empty();
     // A host name often resolves to both IPv4 and IPv6 addresses.
@@ -197,23 +197,23 @@ async fn dial(
     }
     if has_any && addresses.is_empty() {
         let why = "it has only IPv6 addresses, and this node listens on IPv4 only";
-        return Err(Refused::new(Counter::HandshakeFailed, why));
+        return Err(CloseReason::new(Counter::HandshakeFailed, why));
     }
-    addresses.sort_by_key(|address| Some(*address) != answered);
+    addresses.sort_by_key(|address| Some(*address) != last_reached);
     let name = dns(shared.hello.cluster, peer.node);
     let deadline = match is_long {
         true => shared.limits.handshake_deadline,
         false => shared.limits.handshake_deadline.min(ATTEMPT_TIMEOUT),
     };
     let connected = race::first(addresses, async |address| {
-        let failed = |why: String| Refused::new(Counter::HandshakeFailed, why);
+        let failed = |why: String| CloseReason::new(Counter::HandshakeFailed, why);
         let connecting = shared.quinn.connect_with(shared.dialer(), address, &name);
         let connecting = connecting.map_err(|error| failed(error.to_string()))?;
-        let late = |_| Refused::new(Counter::HandshakeTimeout, "no handshake in time");
+        let late = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
         let connected = timeout(deadline, connecting).await.map_err(late)?;
         connected.map_err(|error| match error {
             quinn::ConnectionError::TransportError(error) => failed(error.to_string()),
-            other => Refused::new(Counter::PeersLost, other.to_string()),
+            other => CloseReason::new(Counter::PeersLost, other.to_string()),
         })
     });
     let connection = connected.await.map_err(most_informative)?;
@@ -223,26 +223,26 @@ async fn dial(
     };
     match established {
         Ok(established) => Ok((connection, established)),
-        Err(refused) => {
-            refused.tell(&connection);
-            Err(refused)
+        Err(close_reason) => {
+            close_reason.tell(&connection);
+            Err(close_reason)
         }
     }
 }
 
 /// Picks the failure to report, preferring any that is not just a node being down.
-fn most_informative(mut failures: Vec<Refused>) -> Refused {
-    let is_noteworthy = |refused: &Refused| !is_unreachable(refused);
+fn most_informative(mut failures: Vec<CloseReason>) -> CloseReason {
+    let is_noteworthy = |close_reason: &CloseReason| !is_unreachable(close_reason);
     let at = failures.iter().position(is_noteworthy).unwrap_or(0);
     if failures.is_empty() {
-        return Refused::new(Counter::PeersLost, "its host name has no address");
+        return CloseReason::new(Counter::PeersLost, "its host name has no address");
     }
     failures.swap_remove(at)
 }
 
-const fn is_unreachable(refused: &Refused) -> bool {
+const fn is_unreachable(close_reason: &CloseReason) -> bool {
     matches!(
-        refused.counter,
+        close_reason.counter,
         Counter::PeersLost | Counter::HandshakeTimeout
     )
 }

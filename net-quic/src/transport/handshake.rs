@@ -13,12 +13,12 @@ use tokio::time::timeout;
 
 /// The reason for closing a connection. Its counter also determines the QUIC close code.
 #[derive(Debug)]
-pub(crate) struct Refused {
+pub(crate) struct CloseReason {
     pub(crate) counter: Counter,
     pub(crate) why: String,
 }
 
-impl Refused {
+impl CloseReason {
     pub(crate) fn new(counter: Counter, why: impl Into<String>) -> Self {
         let why = why.into();
         Self { counter, why }
@@ -37,7 +37,7 @@ impl Refused {
     }
 }
 
-impl From<FrameError> for Refused {
+impl From<FrameError> for CloseReason {
     fn from(error: FrameError) -> Self {
         let counter = match error {
             FrameError::Oversize(_) => Counter::OversizeFrame,
@@ -76,8 +76,8 @@ pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
 
 /// Reads the remote end's name from its certificate, and checks the cluster ID. TLS has already
 /// verified the chain.
-pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, Refused> {
-    let unnamed = |why: String| Refused::new(Counter::UnnamedCertificate, why);
+pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, CloseReason> {
+    let unnamed = |why: String| CloseReason::new(Counter::UnnamedCertificate, why);
     let chain = chain(connection);
     let first = chain
         .first()
@@ -85,16 +85,16 @@ pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, Refuse
     let name = Name::of(first).map_err(|error| unnamed(error.to_string()))?;
     if name.cluster != ours.cluster {
         let why = format!("the certificate belongs to cluster {}", name.cluster);
-        return Err(Refused::new(Counter::WrongCluster, why));
+        return Err(CloseReason::new(Counter::WrongCluster, why));
     }
     Ok(name)
 }
 
 /// Checks a hello against the certificate, and returns the negotiated wire version.
-fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, Refused> {
+fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, CloseReason> {
     if hello.cluster != ours.cluster {
         let why = format!("the hello names cluster {}", hello.cluster);
-        return Err(Refused::new(Counter::WrongCluster, why));
+        return Err(CloseReason::new(Counter::WrongCluster, why));
     }
     let claimed = match name.role {
         Role::Node(node) => node,
@@ -105,7 +105,7 @@ fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, Refused> {
             "a certificate of {} claims to be node {}",
             name.role, hello.node
         );
-        return Err(Refused::new(Counter::IdentityMismatch, why));
+        return Err(CloseReason::new(Counter::IdentityMismatch, why));
     }
     common(&ours.versions, &hello.versions).ok_or_else(|| {
         let (theirs, ours) = (&hello.versions, &ours.versions);
@@ -116,11 +116,11 @@ fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, Refused> {
             ours.start(),
             ours.end()
         );
-        Refused::new(Counter::UnknownVersion, why)
+        CloseReason::new(Counter::UnknownVersion, why)
     })
 }
 
-async fn write_hello(send: &mut SendStream, ours: &Hello) -> Result<(), Refused> {
+async fn write_hello(send: &mut SendStream, ours: &Hello) -> Result<(), CloseReason> {
     let mut bytes = Vec::new();
     let mut frame = |payload: &[u8]| {
         bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
@@ -133,21 +133,21 @@ async fn write_hello(send: &mut SendStream, ours: &Hello) -> Result<(), Refused>
     if let Some(details) = &ours.details {
         frame(&details.encode());
     }
-    let lost = |error: quinn::WriteError| Refused::new(Counter::PeersLost, error.to_string());
+    let lost = |error: quinn::WriteError| CloseReason::new(Counter::PeersLost, error.to_string());
     send.write_all(&bytes).await.map_err(lost)
 }
 
-async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, Refused> {
-    let bad = |why: String| Refused::new(Counter::BadHello, why);
+async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, CloseReason> {
+    let bad = |why: String| CloseReason::new(Counter::BadHello, why);
     let frame = match frames.one().await {
         Ok(Some(frame)) => frame,
         Ok(None) => return Err(bad("the stream ended before a hello".into())),
         Err(FrameError::Lost(error)) => {
-            return Err(Refused::new(Counter::PeersLost, error.to_string()));
+            return Err(CloseReason::new(Counter::PeersLost, error.to_string()));
         }
         Err(FrameError::Oversize(length)) => {
             let why = format!("a first frame of {length} bytes is too large for a hello");
-            return Err(Refused::new(Counter::OversizeFrame, why));
+            return Err(CloseReason::new(Counter::OversizeFrame, why));
         }
         Err(error) => return Err(bad(format!("instead of a hello: {error}"))),
     };
@@ -169,16 +169,16 @@ async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, Re
 
 async fn within<T>(
     deadline: Duration,
-    work: impl Future<Output = Result<T, Refused>>,
-) -> Result<T, Refused> {
-    let late = || Refused::new(Counter::HandshakeTimeout, "no hello in time");
+    work: impl Future<Output = Result<T, CloseReason>>,
+) -> Result<T, CloseReason> {
+    let late = || CloseReason::new(Counter::HandshakeTimeout, "no hello in time");
     timeout(deadline, work)
         .await
         .unwrap_or_else(|_| Err(late()))
 }
 
-fn lost(error: quinn::ConnectionError) -> Refused {
-    Refused::new(Counter::PeersLost, error.to_string())
+fn lost(error: quinn::ConnectionError) -> CloseReason {
+    CloseReason::new(Counter::PeersLost, error.to_string())
 }
 
 /// The dialer's side of the handshake: sends its hello, then waits for the reply. `dialled` is the
@@ -188,14 +188,14 @@ pub(crate) async fn dialled(
     ours: &Hello,
     limits: &Limits,
     dialled: NodeId,
-) -> Result<Established, Refused> {
+) -> Result<Established, CloseReason> {
     let name = name(connection, ours)?;
     if name.role != Role::Node(dialled) {
         let why = format!(
             "dialed node {dialled}, but got a certificate of {}",
             name.role
         );
-        return Err(Refused::new(Counter::IdentityMismatch, why));
+        return Err(CloseReason::new(Counter::IdentityMismatch, why));
     }
     within(limits.handshake_deadline, async {
         let (mut send, recv) = connection.open_bi().await.map_err(lost)?;
@@ -214,8 +214,8 @@ pub(crate) async fn accepted<T>(
     name: Name,
     ours: &Hello,
     limits: &Limits,
-    admit: impl FnOnce() -> Result<T, Refused>,
-) -> Result<(Established, T), Refused> {
+    admit: impl FnOnce() -> Result<T, CloseReason>,
+) -> Result<(Established, T), CloseReason> {
     within(limits.handshake_deadline, async {
         let (send, recv) = connection.accept_bi().await.map_err(lost)?;
         let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
@@ -223,7 +223,7 @@ pub(crate) async fn accepted<T>(
         let mut established = establish(name, hello, ours, send, frames, limits)?;
         // Close with the reason before the stream is dropped. Otherwise the dialer would see the
         // end of the stream first, and report that.
-        let admitted = admit().inspect_err(|refused| refused.tell(connection))?;
+        let admitted = admit().inspect_err(|close_reason| close_reason.tell(connection))?;
         write_hello(&mut established.send, ours).await?;
         Ok((established, admitted))
     })
@@ -237,7 +237,7 @@ fn establish(
     send: SendStream,
     mut frames: Frames,
     limits: &Limits,
-) -> Result<Established, Refused> {
+) -> Result<Established, CloseReason> {
     let version = check_hello(name, &hello, ours)?;
     frames.expect(limits.frame_bytes_max, limits.frame_deadline);
     Ok(Established {
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_stream_whose_connection_is_lost_tells_the_cause() {
         let lost = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
-        assert_eq!(Refused::from(FrameError::Lost(lost)).why, "timed out");
+        assert_eq!(CloseReason::from(FrameError::Lost(lost)).why, "timed out");
     }
 
     /// A client sends requests as soon as it has the node's hello, and would lose them if it were

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_survives_the_wire() {
+    fn hello_round_trips() {
         let bytes = Bytes::copy_from_slice(&hello().encode());
         assert_eq!(Hello::decode(&bytes), Some(hello()));
     }
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_cut_short_or_with_a_tail_is_none() {
+    fn truncated_or_padded_hello_is_rejected() {
         let mut bytes = hello().encode().to_vec();
         for length in 0..bytes.len() {
             assert_eq!(
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_meet_at_the_newest_that_both_speak() {
+    fn negotiation_selects_the_newest_common_version() {
         assert_eq!(common(&(1..=3), &(2..=5)), Some(3));
         assert_eq!(common(&(2..=3), &(1..=2)), Some(2));
         assert_eq!(common(&(3..=3), &(1..=2)), None);

@@ -5,12 +5,12 @@ use tokio::time::Instant;
 /// A node's last report on its free disk space, cached until `until`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastRoom {
-    pub(super) answer: RoomAnswer,
+    pub(super) response: RoomResponse,
     pub(super) until: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum RoomAnswer {
+pub(super) enum RoomResponse {
     Room(bool),
     /// The node does not support the query or run the group, or the query could not be sent in
     /// time.

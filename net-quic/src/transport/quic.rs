@@ -171,8 +171,8 @@ mod tests {
             packet.extend_from_slice(&ids.generate_cid());
             packet.resize(100, 7);
             let from = SocketAddr::from(([127, 0, 0, 1], port));
-            let mut answer = Vec::new();
-            let event = node.handle(now, from, None, None, packet[..].into(), &mut answer);
+            let mut response = Vec::new();
+            let event = node.handle(now, from, None, None, packet[..].into(), &mut response);
             resets += u32::from(matches!(event, Some(DatagramEvent::Response(_))));
         }
         assert_eq!(resets, 4000);

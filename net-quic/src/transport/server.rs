@@ -4,7 +4,7 @@ use crate::pki::identity::Role;
 use crate::transport::call::{ClientRequest, ClientResponse, WHOLE_HOST};
 use crate::transport::frame::Frames;
 use crate::transport::group_view::GroupView;
-use crate::transport::handshake::{Established, Refused};
+use crate::transport::handshake::{CloseReason, Established};
 use crate::transport::open_calls::OpenCalls;
 use crate::transport::responses::ResponseWriter;
 use crate::transport::shared::Shared;
@@ -84,7 +84,7 @@ pub(crate) trait Serve: Send + Sync + 'static {
         shared: Arc<Shared>,
         connection: quinn::Connection,
         established: Established,
-    ) -> Boxed<'static, Option<Refused>>;
+    ) -> Boxed<'static, Option<CloseReason>>;
 
     /// Starts one request that is addressed to this service's group.
     fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Dispatch;
@@ -156,7 +156,7 @@ impl<G: Gateway> Serve for Service<G> {
         shared: Arc<Shared>,
         connection: quinn::Connection,
         established: Established,
-    ) -> Boxed<'static, Option<Refused>> {
+    ) -> Boxed<'static, Option<CloseReason>> {
         Box::pin(async move {
             let left = established
                 .name
@@ -167,14 +167,14 @@ impl<G: Gateway> Serve for Service<G> {
             tokio::select! {
                 biased;
                 // Check for revocation before serving any request.
-                refused = shared.revoked(&connection) => Some(refused),
-                refused = serve(&*self, &shared, established) => refused,
+                close_reason = shared.revoked(&connection) => Some(close_reason),
+                close_reason = serve(&*self, &shared, established) => close_reason,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
                 () = sleep(most) => None,
                 () = sleep(left) => {
                     let why = "the certificate has expired";
-                    Some(Refused::new(Counter::CertificateExpired, why))
+                    Some(CloseReason::new(Counter::CertificateExpired, why))
                 }
                 _ = connection.closed() => None,
             }
@@ -184,10 +184,10 @@ impl<G: Gateway> Serve for Service<G> {
     fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Dispatch {
         match begin(&*self, shared, role, request) {
             Dispatch::Pending(id, asked) => {
-                let answered = async move { answer(&self.gateway, id, asked).await };
-                Dispatch::Pending(id, Pending::Elsewhere(Box::pin(answered)))
+                let pending_response = async move { answer(&self.gateway, id, asked).await };
+                Dispatch::Pending(id, Pending::Elsewhere(Box::pin(pending_response)))
             }
-            answered @ Dispatch::Completed(_) => answered,
+            completed @ Dispatch::Completed(_) => completed,
         }
     }
 
@@ -202,7 +202,7 @@ async fn serve<G: Gateway>(
     service: &Service<G>,
     shared: &Shared,
     established: Established,
-) -> Option<Refused> {
+) -> Option<CloseReason> {
     let Established {
         name,
         hello,
@@ -232,9 +232,9 @@ async fn serve<G: Gateway>(
     tokio::pin!(too_old);
     // Requests read but not yet started: one read may yield more than the call limit allows.
     let mut requests = Vec::new().into_iter();
-    let mut has_answered = false;
+    let mut has_responded = false;
     loop {
-        if mem::take(&mut has_answered) {
+        if mem::take(&mut has_responded) {
             if service.is_host && !calls.is_empty() {
                 // Other groups may be about to respond too. Yield, so that their responses share a
                 // packet.
@@ -269,8 +269,8 @@ async fn serve<G: Gateway>(
                 }
                 Dispatch::Pending(id, asked) => {
                     open.begin(group);
-                    let answered = answer(&service.gateway, id, asked);
-                    calls.push(async move { (group, answered.await) });
+                    let pending_response = answer(&service.gateway, id, asked);
+                    calls.push(async move { (group, pending_response.await) });
                 }
                 Dispatch::Completed(response) => responses.add(&response),
             }
@@ -293,7 +293,7 @@ async fn serve<G: Gateway>(
             Some((group, response)) = calls.next(), if !calls.is_empty() => {
                 open.end(group);
                 responses.add(&response);
-                has_answered = true;
+                has_responded = true;
             }
             written = responses.write(), if !responses.is_empty() => {
                 if written.is_err() {
@@ -303,7 +303,7 @@ async fn serve<G: Gateway>(
             asked = read(&mut frames), if is_reading && has_room => match asked {
                 Ok(Some(read)) => requests = read.into_iter(),
                 Ok(None) => is_reading = false,
-                Err(refused) => return Some(refused).filter(|r| r.counter != Counter::PeersLost),
+                Err(close_reason) => return Some(close_reason).filter(|r| r.counter != Counter::PeersLost),
             },
             (view, later) = &mut view_update, if is_reading && has_room => {
                 responses.add(&ClientResponse::Group { view });
@@ -474,7 +474,7 @@ pub(crate) enum Pending {
 /// Runs a request. All kinds share this one future type, so that calls need no boxing.
 async fn answer(gateway: &impl Gateway, id: u64, asked: Pending) -> ClientResponse {
     let backup = match asked {
-        Pending::Elsewhere(answered) => return answered.await,
+        Pending::Elsewhere(pending_response) => return pending_response.await,
         Pending::Call(client, sequence, body) => {
             return ClientResponse::to(id, gateway.call(client, sequence, body).await);
         }
@@ -496,13 +496,13 @@ async fn answer(gateway: &impl Gateway, id: u64, asked: Pending) -> ClientRespon
 }
 
 /// Returns all requests that have arrived, waiting for at least one. Cancel safe.
-async fn read(frames: &mut Frames) -> Result<Option<Vec<ClientRequest>>, Refused> {
+async fn read(frames: &mut Frames) -> Result<Option<Vec<ClientRequest>>, CloseReason> {
     loop {
         let mut requests = Vec::new();
         while let Some(frame) = frames.next()? {
             let request = ClientRequest::decode(frame);
             let bad = |error: consensus_core::DecodeError| {
-                Refused::new(Counter::Undecodable, error.to_string())
+                CloseReason::new(Counter::Undecodable, error.to_string())
             };
             requests.push(request.map_err(bad)?);
         }

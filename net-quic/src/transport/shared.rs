@@ -11,7 +11,7 @@ use crate::transport::config::Limits;
 use crate::transport::flusher::Flusher;
 use crate::transport::group::Deliver;
 use crate::transport::group_view::GroupView;
-use crate::transport::handshake::{self, Refused};
+use crate::transport::handshake::{self, CloseReason};
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
 use crate::transport::link::LinkControl;
@@ -245,7 +245,7 @@ impl Shared {
     }
 
     /// Completes when a certificate in the chain of `connection` is revoked.
-    pub(crate) async fn revoked(&self, connection: &quinn::Connection) -> Refused {
+    pub(crate) async fn revoked(&self, connection: &quinn::Connection) -> CloseReason {
         let chain = handshake::chain(connection);
         let mut revoked = self.revoked.subscribe();
         let is_theirs = |revoked: &Revoked| revoked.contains_any(&chain);
@@ -253,16 +253,16 @@ impl Shared {
             // The endpoint is closing, which ends every connection anyway.
             std::future::pending::<()>().await;
         }
-        Refused::new(Counter::CertificateRevoked, REVOKED)
+        CloseReason::new(Counter::CertificateRevoked, REVOKED)
     }
 
     /// Rejects a connection whose chain has a revoked certificate. TLS may have missed it, because
     /// it applies only the first matching revocation list, which may belong to a CA that has been
     /// replaced.
-    pub(crate) fn check_revoked(&self, connection: &quinn::Connection) -> Result<(), Refused> {
+    pub(crate) fn check_revoked(&self, connection: &quinn::Connection) -> Result<(), CloseReason> {
         let chain = handshake::chain(connection);
         if self.revoked.borrow().contains_any(&chain) {
-            return Err(Refused::new(Counter::CertificateRevoked, REVOKED));
+            return Err(CloseReason::new(Counter::CertificateRevoked, REVOKED));
         }
         Ok(())
     }

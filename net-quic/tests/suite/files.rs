@@ -22,7 +22,7 @@ async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
 }
 
 #[test]
-fn an_identity_survives_its_files_and_its_key_is_nobody_elses() {
+fn identity_round_trips_through_files_and_its_key_is_private() {
     let directory = TempDir::new().unwrap();
     let ca = authority();
     ca.save(directory.path()).unwrap();

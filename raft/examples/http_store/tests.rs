@@ -92,7 +92,7 @@ async fn put(group: &Group, value: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_request_survives_a_failover_and_ends_on_shutdown() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Typed(Store::default())).await;
-    let client = cluster.dir().client().expect("its folder is there");
+    let client = cluster.dir().client().expect("the directory exists");
     let group = client.typed(Duration::from_secs(60));
     put(&group, "old").await;
     let leader = cluster.leader().await;

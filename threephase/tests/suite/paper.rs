@@ -505,8 +505,8 @@ fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes() {
                 c.ask(2, Request::Checkpoint { state });
             }
         }
-        for written_anew in [false, true] {
-            if written_anew {
+        for rewritten in [false, true] {
+            if rewritten {
                 let last = c.node(2).last();
                 while c.node(2).disk.keys().next().is_some_and(|lsn| *lsn <= last) {
                     c.input(2, Input::Reclaim(last.next()));

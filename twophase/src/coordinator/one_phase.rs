@@ -49,7 +49,7 @@ impl TwoPhase {
             Outcome::Abort => AbortReason::VotedNo { node: from, reason },
         };
         effects.cancel_timer(Timer::Votes(transaction));
-        self.answer(transaction, outcome, &reason, effects);
+        self.notify_client(transaction, outcome, &reason, effects);
         self.forget(transaction, outcome, reason);
     }
 }

@@ -18,7 +18,7 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         effects.cancel_timer(Timer::Votes(transaction));
-        self.answer(transaction, Outcome::Abort, &reason, effects);
+        self.notify_client(transaction, Outcome::Abort, &reason, effects);
         self.forget(transaction, Outcome::Abort, reason);
     }
 
@@ -51,7 +51,7 @@ impl TwoPhase {
         live.since = self.now;
         effects.cancel_timer(Timer::Votes(transaction));
         self.write_decision(transaction, outcome, &told, effects);
-        self.answer(transaction, outcome, &reason, effects);
+        self.notify_client(transaction, outcome, &reason, effects);
         self.tell(transaction, None, effects);
         if told.is_empty() || !acknowledges {
             return self.end(transaction);
@@ -96,7 +96,7 @@ impl TwoPhase {
         }
     }
 
-    pub(super) fn answer(
+    pub(super) fn notify_client(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_back_and_others_names_are_not_ours() {
+    fn name_round_trips_and_foreign_names_are_not_ours() {
         let names = |cluster, participant: &str| Names::new(ClusterId(cluster), participant.into());
         let ours = names(u128::MAX, "node65535");
         let transaction = Transaction {

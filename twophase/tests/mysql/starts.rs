@@ -181,7 +181,7 @@ pub(crate) async fn a_start_says_what_is_held_and_touches_nobody_elses() {
     );
 }
 
-/// A replica that nobody has used yet, before it is promoted: it gets its table then.
+/// A replica that was never used before its promotion gets its table at that point.
 pub(crate) async fn a_first_start_waits_for_a_read_only_server() {
     let server = server().await;
     server.run("SET GLOBAL read_only = 1").await;

@@ -65,7 +65,7 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
         assert_eq!(participant.prepare(sequence, &work).await, YES);
         participant.end(commit(sequence)).await;
     }
-    // Refused, and rolled back with everything that was made for it.
+    // Rejected, and rolled back together with all its effects.
     let rejected = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
     let rejected = words(participant.prepare(4, rejected).await);
     assert!(rejected.starts_with("0A000: "), "{rejected}");

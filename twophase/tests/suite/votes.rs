@@ -12,7 +12,7 @@ use twophase::{Ballot, Message, Options, Presumption, Timer};
 
 /// Node 3 votes no and its vote is lost, or it has not voted. Node 2 asks it for the outcome, and
 /// aborts. After a restart node 3 is asked to vote again.
-fn relies_on_a_no(refuses: bool, writes_anew: bool) {
+fn relies_on_a_no(refuses: bool, rewrites: bool) {
     let mut c = cluster(3, &Options::default());
     if refuses {
         c.refusing = vec![3];
@@ -30,7 +30,7 @@ fn relies_on_a_no(refuses: bool, writes_anew: bool) {
     c.deliver_to(3);
     c.deliver_to(2);
     assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
-    if writes_anew {
+    if rewrites {
         let last = c.node(3).last();
         c.input(3, Input::Reclaim(last.next()));
     }

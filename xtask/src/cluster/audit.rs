@@ -343,7 +343,7 @@ mod tests {
         assert!(!is_atomic(3, 1, &[holds(1, 4, 0), holds(2, 3, 0)]), "half");
         assert!(!is_atomic(4, 0, &[holds(1, 3, 0), holds(2, 3, 0)]), "lost");
         assert!(!is_atomic(2, 0, &[holds(1, 3, 0), holds(2, 3, 0)]), "more");
-        assert!(!is_atomic(0, 0, &[]), "nobody was asked");
+        assert!(!is_atomic(0, 0, &[]), "no node was asked");
     }
 
     /// A client timed out on a transfer on account 8. Both nodes hold `on_7` and `on_8` transfers.

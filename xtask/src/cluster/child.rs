@@ -171,16 +171,16 @@ impl Child {
         line.push('\n');
         let told = self.stdin.write_all(line.as_bytes()).await;
         told.map_err(|_| self.error_with_log("exited before the disk fault could be injected"))?;
-        let answer = time::timeout(timeout, self.stdout.next_line()).await;
-        let answer =
-            answer.map_err(|_| self.error_with_log("did not respond to a disk command"))??;
+        let response = time::timeout(timeout, self.stdout.next_line()).await;
+        let response =
+            response.map_err(|_| self.error_with_log("did not respond to a disk command"))??;
         // A disk fault may kill the process before it responds.
-        let Some(answer) = answer else {
+        let Some(response) = response else {
             return Ok(false);
         };
-        let answer: DiskAnswer = serde_json::from_str(&answer)?;
-        match answer.refused {
-            None => Ok(answer.waited),
+        let response: DiskAnswer = serde_json::from_str(&response)?;
+        match response.refused {
+            None => Ok(response.waited),
             Some(why) => Err(anyhow!("node {}: {why}", self.node)),
         }
     }

@@ -459,15 +459,15 @@ mod tests {
     #[test]
     fn fault_report_has_its_scheduled_time() {
         let plan = plan("--fault add:4@2s --fault remove:leader@3s");
-        let mut struck = plan.faults.reports();
-        struck[1].at_s = 3.7;
+        let mut injected = plan.faults.reports();
+        injected[1].at_s = 3.7;
         let moments = |faults: Vec<json::FaultReport>| -> Vec<_> {
             let faults = planned(&plan, faults).into_iter();
             faults
                 .map(|fault| (fault.at_s, fault.planned_s()))
                 .collect()
         };
-        assert_eq!(moments(struck), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
+        assert_eq!(moments(injected), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
         let broken = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
         assert_eq!(broken.faults[1].planned_s(), Some(3.0));
     }

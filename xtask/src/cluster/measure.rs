@@ -381,7 +381,7 @@ async fn drive(
         let has_delayed_effect = strikes && injector.has_delayed_effect(moment.fault);
         if has_delayed_effect {
             load.outages.begins(moment.fault, began);
-            watcher.injected_at(moment.fault, began, targets.clone(), &led);
+            watcher.on_fault(moment.fault, began, targets.clone(), &led);
         }
         injector
             .act(moment, since(began), targets.clone(), nodes)
@@ -390,9 +390,9 @@ async fn drive(
         if strikes {
             // Operations that began during the injection may not be affected.
             let injected_at = load.now();
-            load.outages.injected_at(moment.fault, injected_at);
+            load.outages.struck(moment.fault, injected_at);
             if !has_delayed_effect {
-                watcher.injected_at(moment.fault, injected_at, targets, &led);
+                watcher.on_fault(moment.fault, injected_at, targets, &led);
             }
             probes.spawn(load::probe(Arc::clone(load), moment.fault));
         }

@@ -295,14 +295,14 @@ impl Nodes {
 
     /// Waits for disk faults to kill these processes, and returns those that died during a write. A
     /// node that writes nothing never reaches the fault, and is killed after a timeout. That is
-    /// shorter with `at_once`, for a power loss.
+    /// shorter with `simultaneously`, for a power loss.
     ///
     /// # Errors
     /// When one does not run.
     pub(crate) async fn await_crashes(
         &mut self,
         nodes: &[NodeId],
-        at_once: bool,
+        simultaneously: bool,
     ) -> anyhow::Result<Vec<NodeId>> {
         let (mut running, mut hit) = (Vec::new(), Vec::new());
         for node in nodes {
@@ -316,7 +316,7 @@ impl Nodes {
                 hit.extend(has_ended.then_some(*node));
                 !has_ended
             });
-            if at_once && is_first && !hit.is_empty() {
+            if simultaneously && is_first && !hit.is_empty() {
                 // The others may be waiting for that node, and write nothing until they elect
                 // another leader.
                 until = until.min(Instant::now() + CRASH_TIMEOUT);
@@ -346,12 +346,12 @@ impl Nodes {
         }
         // Resume the process just long enough to respond, or until this fault kills it.
         child.signal(Signal::CONT)?;
-        let answer = child.disk(command, within).await;
+        let response = child.disk(command, within).await;
         match command.starts_with("torn") || command.starts_with("lost") {
             true => drop(self.stopped.remove(&node)),
             false => child.signal(Signal::STOP)?,
         }
-        answer
+        response
     }
 
     /// Records the nodes that have exited unexpectedly.

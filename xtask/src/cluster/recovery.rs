@@ -45,7 +45,7 @@ impl Sample {
 /// Observations of one group after one fault.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Timeline {
-    struck: Duration,
+    injected_at: Duration,
     targets: Vec<NodeId>,
     /// The leader before the fault.
     before: Option<u16>,
@@ -116,18 +116,18 @@ impl Timeline {
 
     fn recovery(&self, outage: Option<Duration>, resolution: Duration) -> Option<Recovery> {
         let ms = |span: Duration| span.as_secs_f64() * 1000.0;
-        let back = outage.map(|outage| self.struck + outage);
+        let back = outage.map(|outage| self.injected_at + outage);
         // A node that completed an operation was leader by then, even if it was polled later.
         let by = |moment: Option<Duration>| {
-            let moment = moment?.max(self.struck);
+            let moment = moment?.max(self.injected_at);
             Some(back.map_or(moment, |back| moment.min(back)))
         };
         let (noticed, elected) = (by(self.noticed), by(self.elected));
         let since = |from: Duration, to: Option<Duration>| to.map(|to| ms(to.saturating_sub(from)));
         let recovery = Recovery {
-            detect_ms: since(self.struck, noticed),
+            detect_ms: since(self.injected_at, noticed),
             elect_ms: noticed.and_then(|noticed| since(noticed, elected)),
-            commit_ms: since(elected.or(noticed).unwrap_or(self.struck), back),
+            commit_ms: since(elected.or(noticed).unwrap_or(self.injected_at), back),
             catch_up_ms: self
                 .returned
                 .and_then(|(returned, _)| since(returned, self.caught_up)),
@@ -191,17 +191,17 @@ impl Watcher {
         }
     }
 
-    /// Records that a fault hit `targets` at time `struck`. `before` holds the groups' leaders
+    /// Records that a fault hit `targets` at time `injected_at`. `before` holds the groups' leaders
     /// until then.
-    pub(crate) fn struck(
+    pub(crate) fn on_fault(
         &mut self,
         fault: usize,
-        struck: Duration,
+        injected_at: Duration,
         targets: Vec<NodeId>,
         before: &BTreeMap<u32, NodeId>,
     ) {
         let timeline = Timeline {
-            struck,
+            injected_at,
             targets,
             ..Timeline::default()
         };
@@ -325,7 +325,7 @@ impl Recoveries {
         let timelines = state.timelines.range((fault, 0)..(fault + 1, 0));
         let mut timeline = Timeline::of_all(timelines.map(|(_, timeline)| timeline))?;
         // A restart or membership change interrupts service only after a delay.
-        timeline.struck = away.map_or(timeline.struck, |away| away.since);
+        timeline.injected_at = away.map_or(timeline.injected_at, |away| away.since);
         timeline.recovery(away.map(|away| away.lasted), state.gap)
     }
 }
@@ -351,9 +351,9 @@ mod tests {
         }
     }
 
-    fn struck() -> Timeline {
+    fn after_fault() -> Timeline {
         Timeline {
-            struck: ms(100),
+            injected_at: ms(100),
             targets: vec![NodeId(1)],
             before: Some(1),
             ..Timeline::default()
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn an_outage_is_the_sum_of_its_parts() {
-        let mut timeline = struck();
+        let mut timeline = after_fault();
         for said in [
             // A response from the target itself does not count.
             seen(105, 1, None, 0),
@@ -385,7 +385,7 @@ mod tests {
 
     #[test]
     fn node_that_served_an_operation_was_leader_by_then() {
-        let mut timeline = struck();
+        let mut timeline = after_fault();
         timeline.see(seen(150, 3, Some(3), 7));
         let recovery = timeline.recovery(Some(ms(40)), ms(5)).expect("it was seen");
         let parts = (recovery.detect_ms, recovery.elect_ms, recovery.commit_ms);
@@ -394,7 +394,7 @@ mod tests {
 
     #[test]
     fn returned_node_catches_up_to_the_index_of_the_others_at_its_return() {
-        let mut timeline = struck();
+        let mut timeline = after_fault();
         timeline.see(seen(150, 3, Some(3), 500));
         timeline.returned = Some((ms(1_000), None));
         timeline.behind = vec![NodeId(1)];
@@ -411,7 +411,7 @@ mod tests {
     /// Nodes of paxos, twophase and threephase count no applied entries.
     #[test]
     fn catch_up_is_absent_without_an_applied_count() {
-        let mut timeline = struck();
+        let mut timeline = after_fault();
         timeline.returned = Some((ms(1_000), None));
         timeline.behind = vec![NodeId(1)];
         timeline.see(seen(1_001, 2, Some(3), 0));
@@ -423,9 +423,9 @@ mod tests {
     fn a_phase_ends_when_it_has_ended_in_every_group_that_was_hit() {
         let other = Timeline {
             before: Some(2),
-            ..struck()
+            ..after_fault()
         };
-        let mut timelines = [struck(), struck(), other];
+        let mut timelines = [after_fault(), after_fault(), other];
         timelines[0].see(seen(150, 3, Some(3), 7));
         let timeline =
             |timelines: &[Timeline]| Timeline::of_all(timelines.iter()).expect("there are some");
@@ -438,6 +438,6 @@ mod tests {
 
     #[test]
     fn unobserved_recovery_is_not_reported() {
-        assert_eq!(struck().recovery(Some(ms(5)), ms(5)), None);
+        assert_eq!(after_fault().recovery(Some(ms(5)), ms(5)), None);
     }
 }

@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(state.write(10), Write::Whole);
         assert_eq!(state.write(10), Write::Part(5));
         assert_eq!(state.write(5), Write::NoSpace);
-        assert_eq!(state.command("well"), Ok(false), "it has struck");
+        assert_eq!(state.command("well"), Ok(false), "the fault was injected");
         assert_eq!(state.write(5), Write::Whole);
     }
 
@@ -294,7 +294,7 @@ mod tests {
             state.command(command).expect("a command");
         }
         assert_eq!((state.slower, state.write_fills), (Duration::ZERO, None));
-        assert_eq!(state.command("well eio"), Ok(true), "it has not struck yet");
+        assert_eq!(state.command("well eio"), Ok(true), "not injected yet");
     }
 
     #[test]

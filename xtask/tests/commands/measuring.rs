@@ -84,7 +84,7 @@ fn an_operation_that_is_rejected_every_time_ends_the_run_in_the_words_of_the_nod
 }
 
 #[test]
-fn a_fault_of_a_disk_that_never_struck_shows_nothing() {
+fn disk_fault_that_never_took_effect_shows_nothing() {
     let directory = TestDir::new();
     for fault in ["enospc", "eio"] {
         let line = format!(

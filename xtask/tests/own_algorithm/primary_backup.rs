@@ -1,6 +1,6 @@
-//! A replicated log with a fixed primary, the lowest member. An entry is committed when every node has it on
-//! disk. No other node ever leads, so there is no election, and one node that is down stops it. It is the
-//! smallest protocol that fulfils the contract of a replicated log.
+//! A replicated log with a fixed primary, the member with the lowest ID. An entry is committed once
+//! it is durable on every node. There is no election, and the log stops while any node is down. It
+//! is the smallest protocol that fulfils the contract of a replicated log.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -24,20 +24,20 @@ use std::{
 
 /// How often the primary asks the backups for their progress.
 const BEAT: Duration = Duration::from_millis(50);
-/// Bytes of entries in one message.
+/// Maximum size of the entries in one message, in bytes.
 const APPEND_BYTES: usize = 1 << 20;
-/// A planted bug, which the checker has to find: a node that starts has forgotten its log.
+/// A planted bug that the checker must find: a node forgets its log when it starts.
 pub(crate) static FORGETS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Message {
     /// Primary to backup: entries, and the commit index.
     Append { run: Run, commit: Index },
-    /// Primary to backup: everything up to here is committed.
+    /// Primary to backup: the commit index.
     Commit { commit: Index },
     /// Primary to backup: asks for its progress.
     Beat { epoch: Epoch },
-    /// Backup to primary: everything up to here is on its disk.
+    /// Backup to primary: the highest index that is durable on the backup.
     Appended { last: Index },
 }
 
@@ -64,9 +64,9 @@ pub(crate) struct Beat;
 /// One backup's progress, as the primary knows it.
 #[derive(Clone, Debug, Default)]
 struct Backup {
-    /// The last entry on its disk.
+    /// The highest index that is durable on the backup.
     matched: Index,
-    /// The same at the last beat.
+    /// That index at the previous heartbeat.
     before: Index,
     /// The last entry that was sent, and perhaps lost.
     sent: Index,
@@ -79,7 +79,7 @@ struct Backup {
 pub(crate) struct PrimaryBackup {
     node: NodeId,
     members: Members,
-    /// The newest run of the primary, as far as this node knows.
+    /// The primary's newest incarnation, as far as this node knows.
     epoch: Epoch,
     log: Tail,
     /// Invariant: never beyond the last entry.
@@ -263,7 +263,7 @@ impl Protocol for PrimaryBackup {
             },
             Input::Timer(Beat) => {
                 for backup in self.backups.values_mut() {
-                    // Nothing has arrived since the last beat, so the entries count as lost.
+                    // No progress since the previous heartbeat, so treat the entries as lost.
                     if backup.matched == backup.before {
                         backup.sent = backup.matched;
                         backup.told = Index::ZERO;
@@ -356,7 +356,7 @@ impl Algorithm for PrimaryBackup {
 #[derive(Clone)]
 pub(crate) struct OneSequence {
     entries: BTreeMap<Index, Vec<u8>>,
-    /// The epoch of the primary's last run.
+    /// The epoch of the primary's latest incarnation.
     led: Epoch,
     judged: [u64; 1],
 }

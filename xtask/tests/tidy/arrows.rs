@@ -141,7 +141,7 @@ fn the_server_contains_no_benchmark_simulator_or_attack() {
 }
 
 #[test]
-fn a_protocol_reaches_no_clock_socket_thread_or_dice() {
+fn protocol_reaches_no_clock_socket_thread_or_random_source() {
     for protocol in protocols() {
         let below = below(&protocol);
         for forbidden in NEVER_BELOW_A_PROTOCOL {

@@ -455,5 +455,5 @@ fn a_longer_outage_is_worse_and_one_that_does_not_end_is_the_longest() {
     assert_eq!(call(None, Some(300.0)), Some(Call::Better));
     assert_eq!(call(Some(300.0), Some(500.0)), Some(Call::Open));
     assert_eq!(call(Some(2.0), Some(20.0)), Some(Call::Open));
-    assert_eq!(call(None, None), None, "nobody knows which was longer");
+    assert_eq!(call(None, None), None, "neither outage has a known length");
 }

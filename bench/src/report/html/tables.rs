@@ -143,7 +143,7 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
             let measured = Some(fault).filter(|_| run.has_figures() && run.is_safe());
             let outage = measured.map_or(f64::NAN, |fault| fault.away_ms());
             let mut cells = vec![
-                summary::struck(fault),
+                summary::describe_fault(fault),
                 run.repetition.to_string(),
                 summary::outage(run, fault, outage),
                 ms(measured.and_then(|fault| fault.served_ms())),

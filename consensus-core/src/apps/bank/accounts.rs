@@ -273,11 +273,11 @@ mod tests {
     fn prepare(bank: &mut Bank, transaction: Transaction, work: Bytes) -> Vote {
         let mut votes = Votes::new();
         bank.prepare(transaction, work, &mut votes);
-        votes.pop().expect("no-wait votes at once").1
+        votes.pop().expect("no-wait votes immediately").1
     }
 
     #[test]
-    fn a_commit_that_is_told_again_changes_nothing_even_behind_a_checkpoint() {
+    fn repeated_commit_changes_nothing_even_after_a_checkpoint() {
         let (mut bank, mut votes) = (bank(), Votes::new());
         let Vote::Yes { redo } = prepare(&mut bank, t(1), work(5, 3)) else {
             panic!("nothing stands in the way")
@@ -296,8 +296,8 @@ mod tests {
         };
         let mut bank = bank();
         bank.recovered(t(1), redo);
-        let refused = prepare(&mut bank, t(2), work(5, 1));
-        assert!(matches!(refused, Vote::No { reason } if reason == refusal::LOCKED));
+        let vote = prepare(&mut bank, t(2), work(5, 1));
+        assert!(matches!(vote, Vote::No { reason } if reason == refusal::LOCKED));
         bank.abort(t(1), &mut Votes::new());
         assert_eq!((bank.locks_held(), bank.holdings().0), (0, vec![]));
     }
@@ -309,16 +309,16 @@ mod tests {
             panic!("it can be counted")
         };
         bank.commit(t(1), redo, &mut votes);
-        let refused = prepare(&mut bank, t(2), work(5, 1));
-        assert!(matches!(refused, Vote::No { reason } if reason == refusal::OVERFLOW));
+        let vote = prepare(&mut bank, t(2), work(5, 1));
+        assert!(matches!(vote, Vote::No { reason } if reason == refusal::OVERFLOW));
         assert_eq!(bank.holdings().0[0].delta, i64::MAX);
     }
 
     #[test]
     fn an_account_never_goes_below_zero() {
         let mut bank = bank();
-        let refused = prepare(&mut bank, t(1), work(5, -11));
-        assert!(matches!(refused, Vote::No { reason } if reason == refusal::FUNDS));
+        let vote = prepare(&mut bank, t(1), work(5, -11));
+        assert!(matches!(vote, Vote::No { reason } if reason == refusal::FUNDS));
         assert_eq!(bank.locks_held(), 0);
         assert!(matches!(
             prepare(&mut bank, t(2), work(5, -10)),

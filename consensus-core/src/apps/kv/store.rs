@@ -363,7 +363,7 @@ mod tests {
 
     /// The contract of [`StateMachine`]: a snapshot is unaffected by commands applied later.
     #[test]
-    fn a_frozen_state_stays_as_it_was_while_the_state_goes_on() {
+    fn frozen_state_is_unaffected_by_later_writes() {
         let mut machine = KeyValue::default();
         for key in 0..5_000 {
             put(&mut machine, key + 1, key, &[7; 100]);

@@ -164,7 +164,7 @@ proptest! {
 /// The properties above would prove nothing if all corrupted histories were accepted, or all were
 /// rejected.
 #[test]
-fn spoilt_histories_come_good_and_bad() {
+fn mutated_histories_include_valid_and_invalid_ones() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::new(config());
     let mut counts = vec![[0; 2]; 2];

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cached_key_keeps_nothing_of_the_memory_in_which_it_came() {
+    fn cached_key_does_not_pin_its_source_buffer() {
         let arrived = Bytes::from(alloc::vec![7; 1 << 20]);
         let mut cache = Cache::new(2);
         let mut learn = |key: &Bytes, version, value: &Bytes| {

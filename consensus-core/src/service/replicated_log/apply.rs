@@ -51,7 +51,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         if !self.manager.is_settled() {
             self.manager.applied(self.applied, out);
         }
-        self.answer_ready(out);
+        self.respond_to_ready(out);
         self.save(run.payload_bytes(), out);
     }
 

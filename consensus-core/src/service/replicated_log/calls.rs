@@ -128,7 +128,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         state.unwrap_or_else(|| "the application's state on disk".into())
     }
 
-    pub(super) fn answer_ready<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+    pub(super) fn respond_to_ready<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // A state machine on disk may be ahead of the entries replayed since the restart.
         let applied = self.applied.max(self.stored.through());
         while let Some(entry) = self.ready.first_entry()
@@ -153,10 +153,10 @@ impl<S: StateMachine + 'static> LogService<S> {
             _ => Refusal::Busy,
         };
         if let Some(calls) = self.proposed.remove(&token) {
-            self.answer_all(calls, &Answer::Refused(refusal), out);
+            self.respond_to_all(calls, &Answer::Refused(refusal), out);
         }
         if let Some(reads) = self.reading.remove(&token) {
-            self.answer_all(
+            self.respond_to_all(
                 reads.into_iter().map(|(id, _)| id),
                 &Answer::Refused(refusal),
                 out,
@@ -186,7 +186,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             }
             // The outcome is unknown: another node may still have these entries and be elected
             // before anything else is committed at their indexes.
-            self.answer_all(lost, &Answer::Unknown, out);
+            self.respond_to_all(lost, &Answer::Unknown, out);
         }
         self.placed.push_back(Placed {
             first,
@@ -205,7 +205,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             let Some(front) = self.placed.pop_front() else {
                 break;
             };
-            self.answer_all(front.calls, &Answer::Unknown, out);
+            self.respond_to_all(front.calls, &Answer::Unknown, out);
         }
     }
 }

@@ -36,15 +36,15 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// because the client retries on each new leader.
     #[inline]
     pub(super) fn consult<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
-        let answer = caught(|| query(&self.machine));
-        if answer.is_err() {
+        let response = caught(|| query(&self.machine));
+        if response.is_err() {
             tracing::error!(
                 node = self.node.0,
                 "the application panicked at a client's query, which is refused; the panic's message is on \
                  standard error"
             );
         }
-        answer.ok()
+        response.ok()
     }
 
     /// Syncs the state. A panic stops the node, because the state may have lost writes.

@@ -152,7 +152,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.stored = stored;
         self.applied = applied;
         self.forget_placed(applied, out);
-        self.answer_ready(out);
+        self.respond_to_ready(out);
         Ok(())
     }
 }

@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_session_that_was_not_used_for_longest_goes_first() {
+    fn least_recently_used_session_is_evicted_first() {
         let mut sessions = opened();
         sessions.open(Index(2), ClientId(8));
         call(&mut sessions, 3, CLIENT, 1);

@@ -76,13 +76,13 @@ pub(super) fn run_hosts(
             &"a run needs at least one group, and groups must be replicated logs",
         );
     }
-    let (founders, members) = match first_nodes(count).and_then(|it| Ok((it, first_nodes(nodes)?)))
-    {
-        Ok(both) => both,
-        Err(e) => return refuse(outcome, &e),
-    };
+    let (initial_members, members) =
+        match first_nodes(count).and_then(|it| Ok((it, first_nodes(nodes)?))) {
+            Ok(both) => both,
+            Err(e) => return refuse(outcome, &e),
+        };
     let world_config = draw_world(&mut shape);
-    let drawn = subject.draw(seed, &founders);
+    let drawn = subject.draw(seed, &initial_members);
     // Only the operators know which disks their groups can afford to lose.
     let needed = operation.map_or_else(|| subject.needed(&members), |_| nodes);
     let budget = members.count().saturating_sub(needed);
@@ -96,7 +96,7 @@ pub(super) fn run_hosts(
         let own_seed = chance.bits();
         let plan = WorldPlan {
             seed: own_seed,
-            founders: &founders,
+            initial_members: &initial_members,
             members: members.clone(),
             config: world_config.clone(),
             group: Some(GroupId(group.into())),

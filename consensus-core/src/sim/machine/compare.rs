@@ -279,15 +279,15 @@ impl<S: StateMachine> Comparison<S> {
     }
 
     /// Compares a node's response to a query with that of its restored copy.
-    pub(super) fn read(whose: Whose, query: &[u8], answers: (&[u8], &[u8])) {
-        if answers.0 != answers.1 {
+    pub(super) fn read(whose: Whose, query: &[u8], responses: (&[u8], &[u8])) {
+        if responses.0 != responses.1 {
             fail(
                 whose,
                 format!(
                     "the query `{}` returns {} from the state itself and {} from {whose}",
                     text(query),
-                    quoted(answers.0),
-                    quoted(answers.1)
+                    quoted(responses.0),
+                    quoted(responses.1)
                 ),
             );
         }

@@ -113,13 +113,13 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     }
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        let answer = self.ask(query, |machine| machine.read(applied, query));
+        let response = self.ask(query, |machine| machine.read(applied, query));
         if let Some(copy) = &*self.copy.borrow() {
             let whose = Whose::Restored(self.node, copy.since);
             let theirs = self.ask(query, |_| copy.machine.read(applied, query));
-            Comparison::<S>::read(whose, query, (&answer, &theirs));
+            Comparison::<S>::read(whose, query, (&response, &theirs));
         }
-        answer
+        response
     }
 
     type Snapshot = S::Snapshot;

@@ -182,7 +182,7 @@ impl Operator {
         1 + self.chance.exponential(self.every)
     }
 
-    pub(super) const fn refuses_clients(&self) -> bool {
+    pub(super) const fn rejects_clients(&self) -> bool {
         self.maintenance > 0
     }
 

@@ -148,7 +148,7 @@ impl Phases<'_> {
     pub(super) fn answers(&mut self) -> Result<(), Violation> {
         while let Some((_, id, answer)) = self.world.answers.pop() {
             if id.0 & 0xffff == OPERATOR {
-                self.operator_answered(id, &answer)?;
+                self.on_operator_response(id, &answer)?;
                 continue;
             }
             // Record the response even if it is too late for the client.

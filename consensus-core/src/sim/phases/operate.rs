@@ -91,11 +91,11 @@ impl Phases<'_> {
             return Ok(());
         };
         let action = view(&*self.world, &mut |view| operator.act(view, id, unused));
-        self.world.refuses_calls = operator.refuses_clients();
+        self.world.refuses_calls = operator.rejects_clients();
         action.map_or(Ok(()), |action| self.execute(action, id))
     }
 
-    pub(super) fn operator_answered(
+    pub(super) fn on_operator_response(
         &mut self,
         id: CallId,
         answer: &Answer,

@@ -67,8 +67,8 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     /// The algorithm's invariants, and how often each was checked.
     fn checks(&self) -> (&'static [&'static str], &[u64]);
 
-    /// Configures a node for its next start, with the initial members `founders`.
-    fn configure(&mut self, place: usize, founders: &Members) -> Result<(), String>;
+    /// Configures a node for its next start, with the given initial members.
+    fn configure(&mut self, place: usize, initial_members: &Members) -> Result<(), String>;
 
     /// Drops the records of a disk that was erased. The node's messages in flight are lost with
     /// its connections.
@@ -208,8 +208,8 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
         (A::Invariants::PROPERTIES, self.typed.invariants.judged())
     }
 
-    fn configure(&mut self, place: usize, founders: &Members) -> Result<(), String> {
-        self.typed.configure(place, founders)
+    fn configure(&mut self, place: usize, initial_members: &Members) -> Result<(), String> {
+        self.typed.configure(place, initial_members)
     }
 
     fn forget_disk(&mut self, place: usize) {

@@ -194,7 +194,7 @@ fn scan(
 /// A read-only view of a section of a file, because backups may be on read-only storage.
 struct ReadOnly(File, Range<u64>);
 
-fn refused<T>() -> io::Result<T> {
+fn read_only_error<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
@@ -216,18 +216,18 @@ impl LogFile for ReadOnly {
     }
 
     fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
-        refused()
+        read_only_error()
     }
 
     fn sync(&self) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn allocate(&self, _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn set_len(&self, _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 }

@@ -543,8 +543,8 @@ impl SnapshotStore {
         let deleted = gone
             .iter()
             .map(|path| self.undeleted.delete(self.files(), path));
-        let refused = deleted.filter_map(Result::err).collect::<Vec<_>>();
-        refused.into_iter().next().map_or(Ok(gone.len()), Err)
+        let errors = deleted.filter_map(Result::err).collect::<Vec<_>>();
+        errors.into_iter().next().map_or(Ok(gone.len()), Err)
     }
 }
 

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_record_leaves_although_short_ones_never_end() {
+    fn short_records_do_not_starve_a_long_one() {
         let mut queue = Queue::default();
         queue.extend([record(1, 1, SHARE + 1), record(2, 1, SHARE + 1)].into_iter());
         let mut long = Vec::new();

@@ -331,13 +331,15 @@ pub struct RestoreFlags {
 impl RestoreFlags {
     /// The nodes of the new cluster, if it is already running.
     pub fn nodes(&self) -> Nodes {
-        let founders = self.at.iter().cloned();
+        let initial_members = self.at.iter().cloned();
         Nodes {
             config: self.config.clone(),
             operator: self.operator.clone(),
             service: ServiceNodes {
                 cluster: self.cluster.clone(),
-                at: founders.map(|host| NodeAt { node: None, host }).collect(),
+                at: initial_members
+                    .map(|host| NodeAt { node: None, host })
+                    .collect(),
             },
         }
     }

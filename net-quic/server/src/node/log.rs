@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_never_switches_errors_off() {
+    fn typo_in_the_filter_never_disables_errors() {
         for (text, means) in [
             ("", "warn"),
             (" , ", "warn"),

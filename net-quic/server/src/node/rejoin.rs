@@ -343,8 +343,8 @@ async fn has_leader(group: &Client, node: NodeId) -> bool {
             Some(leader != u64::from(node.0) && !status["members"].is_null())
         });
     }
-    while let Some(answer) = asked.join_next().await {
-        if matches!(answer, Ok(Some(true))) {
+    while let Some(response) = asked.join_next().await {
+        if matches!(response, Ok(Some(true))) {
             return true;
         }
     }

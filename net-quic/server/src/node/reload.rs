@@ -290,8 +290,8 @@ fn keeps_disk(now: &Config, new: &Config) -> bool {
 /// that joined later does not count, although its own file may list it.
 fn changed_initial_members(now: &Config, new: &Config) -> Vec<String> {
     let founders = |config: &Config| -> BTreeSet<_> {
-        let is_founder = |peer: &&Peer| now.joins == Joins::Founds || peer.node != now.node;
-        let founders = config.peers.iter().filter(is_founder);
+        let is_initial_member = |peer: &&Peer| now.joins == Joins::Founds || peer.node != now.node;
+        let founders = config.peers.iter().filter(is_initial_member);
         founders.map(|peer| peer.node).collect()
     };
     // Include the address, which may be recorded nowhere else.

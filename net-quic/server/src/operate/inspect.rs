@@ -39,7 +39,7 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         Ok((found, members))
     })?;
     let leaderless = leaderless(found.values().flatten());
-    let (mut all, mut answered, mut is_whole) = (Map::new(), 0, leaderless.is_none());
+    let (mut all, mut responded, mut is_whole) = (Map::new(), 0, leaderless.is_none());
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header([
@@ -53,10 +53,10 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         "certificate",
         "",
     ]);
-    for (node, answer) in found {
-        let seen = match answer {
+    for (node, response) in found {
+        let seen = match response {
             Ok(seen) => {
-                answered += 1;
+                responded += 1;
                 table.add_row(row(&seen, members.problem(node)));
                 with_vote(seen, members.votes(node))
             }
@@ -70,7 +70,7 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         };
         all.insert(node.to_string(), seen);
     }
-    if answered == 0 {
+    if responded == 0 {
         return Err(refusal("no node answers"));
     }
     if let Some(leaderless) = leaderless {

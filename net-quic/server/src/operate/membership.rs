@@ -43,8 +43,8 @@ async fn ask_concurrently<F: Future<Output = StatusResult> + Send + 'static>(
 ) -> BTreeMap<NodeId, StatusResult> {
     let mut asked = JoinSet::new();
     for node in nodes {
-        let answer = ask(node);
-        asked.spawn(async move { (node, answer.await) });
+        let response = ask(node);
+        asked.spawn(async move { (node, response.await) });
     }
     asked.join_all().await.into_iter().collect()
 }
@@ -52,23 +52,25 @@ async fn ask_concurrently<F: Future<Output = StatusResult> + Send + 'static>(
 /// Explains why no leader responded to an operator. The rejection itself describes only one node,
 /// and also occurs if none was reachable.
 pub(super) async fn why_leaderless(group: &Client) -> String {
-    let answers = ask_all(group, group.nodes()).await;
-    let answers: Vec<_> = answers.into_values().collect();
-    leaderless(&answers)
+    let responses = ask_all(group, group.nodes()).await;
+    let responses: Vec<_> = responses.into_values().collect();
+    leaderless(&responses)
 }
 
-fn leaderless(answers: &[StatusResult]) -> String {
-    let runs = |answer: &StatusResult| matches!(answer, Ok(_) | Err(CallError::Denied(_)));
-    let mut seen = answers.iter().flatten();
+fn leaderless(responses: &[StatusResult]) -> String {
+    let runs = |response: &StatusResult| matches!(response, Ok(_) | Err(CallError::Denied(_)));
+    let mut seen = responses.iter().flatten();
     let why = match () {
-        () if !answers.iter().any(runs) => "no node answers",
+        () if !responses.iter().any(runs) => "no node answers",
         () if seen.any(|status| status["leader"].is_u64()) => "the leader does not answer",
         () => "no node leads: `inspect` shows which are down",
     };
     // Include the error: all nodes may be rejecting the operator's certificate.
-    let mut refusals = answers.iter().filter_map(|answer| answer.as_ref().err());
+    let mut refusals = responses
+        .iter()
+        .filter_map(|response| response.as_ref().err());
     match refusals.find(|error| !matches!(error, CallError::Timeout)) {
-        Some(error) if answers.iter().all(Result::is_err) => format!("{why} ({error})"),
+        Some(error) if responses.iter().all(Result::is_err) => format!("{why} ({error})"),
         _ => why.to_owned(),
     }
 }
@@ -240,8 +242,8 @@ mod tests {
             sleep(STATUS_TIMEOUT).await;
             Err(CallError::Timeout)
         };
-        let answers = ask_concurrently((1..=4).map(NodeId), silent).await;
-        assert_eq!(answers.len(), 4);
+        let responses = ask_concurrently((1..=4).map(NodeId), silent).await;
+        assert_eq!(responses.len(), 4);
         assert!(began.elapsed() < 2 * STATUS_TIMEOUT);
     }
 

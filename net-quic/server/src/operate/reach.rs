@@ -57,9 +57,9 @@ pub(super) fn service(directory: &Path, at: &[NodeAt]) -> anyhow::Result<Client>
 
 /// A service's nodes by ID. Initial members are numbered in list order.
 fn numbered(at: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
-    let mut founders = (1..).map(NodeId);
+    let mut initial_members = (1..).map(NodeId);
     let hosts = at.iter().filter_map(|place| {
-        let node = place.node.or_else(|| founders.next())?;
+        let node = place.node.or_else(|| initial_members.next())?;
         Some((node, place.host.clone()))
     });
     hosts.collect()

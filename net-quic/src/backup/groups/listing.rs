@@ -1,7 +1,7 @@
 //! Asks the nodes which groups they have. No single node knows all groups of a cluster.
 
 use super::super::{
-    ANSWERED_WITHIN, BackupError, BackupOptions, LED_WITHIN, PAUSE, shards::has_shards,
+    BackupError, BackupOptions, LED_WITHIN, PAUSE, RESPONSE_TIMEOUT, shards::has_shards,
     source::Unresponsive,
 };
 use crate::{CallError, Client, node::GROUP, transport::call::WHOLE_HOST};
@@ -111,9 +111,9 @@ impl Client {
     }
 
     async fn listing(&self, node: NodeId) -> Result<Listing, CallError> {
-        let status = match self.group(WHOLE_HOST).inspect(node, ANSWERED_WITHIN).await {
+        let status = match self.group(WHOLE_HOST).inspect(node, RESPONSE_TIMEOUT).await {
             // A single-group node, or an earlier release.
-            Err(CallError::Denied(_)) => self.group(GROUP).inspect(node, ANSWERED_WITHIN).await,
+            Err(CallError::Denied(_)) => self.group(GROUP).inspect(node, RESPONSE_TIMEOUT).await,
             status => status,
         };
         Listing::of(&status?).ok_or_else(|| CallError::Denied("its status is invalid".into()))

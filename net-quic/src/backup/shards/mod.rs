@@ -6,8 +6,8 @@ mod restore;
 pub use restore::RestoreError;
 
 use super::{
-    ANSWERED_WITHIN, BackupError, BackupOptions, BackupProgress, LED_WITHIN, SnapshotError, failed,
-    log_failover, pace, progress::Observer, starts_with, target::AsyncTarget,
+    BackupError, BackupOptions, BackupProgress, LED_WITHIN, RESPONSE_TIMEOUT, SnapshotError,
+    failed, log_failover, pace, progress::Observer, starts_with, target::AsyncTarget,
 };
 use crate::{Client, SessionError, SessionOptions};
 use bytes::Bytes;
@@ -262,7 +262,7 @@ impl Client {
     async fn require_shards(&self) -> Result<(), BackupError> {
         let mut error = BackupError::ShardsUnled;
         for node in self.nodes() {
-            match self.inspect(node, ANSWERED_WITHIN).await {
+            match self.inspect(node, RESPONSE_TIMEOUT).await {
                 Ok(status) if has_shards(&serde_json::from_str(&status).unwrap_or_default()) => {
                     return Ok(());
                 }
@@ -280,13 +280,13 @@ impl Client {
         within: Duration,
     ) -> Result<Outcome, BackupError> {
         let options = SessionOptions::new(within).with_attempt(ATTEMPT);
-        let answer = self.read_with(encode(operation), options).await;
-        let answer = answer.map_err(|error| match error {
+        let response = self.read_with(encode(operation), options).await;
+        let response = response.map_err(|error| match error {
             SessionError::Unreachable(error) => error.into(),
             SessionError::AnswerTooLong { .. } => BackupError::KeyTooLong,
             _ => BackupError::ShardsUnled,
         })?;
-        match Outcome::decode(answer) {
+        match Outcome::decode(response) {
             Ok(Outcome::Refused { reason }) if reason == refusal::TOO_LARGE => {
                 Err(BackupError::KeyTooLong)
             }

@@ -101,15 +101,15 @@ impl ShardLoader<'_> {
             None => Step::Delete { key },
         });
         let steps = steps.collect();
-        let answer = self
+        let response = self
             .session
             .call(encode(&Operation::Transact { steps }))
             .await;
-        let answer = answer.map_err(|error| match error.is_unknown() {
+        let response = response.map_err(|error| match error.is_unknown() {
             true => "no response in time".to_owned(),
             false => error.to_string(),
         })?;
-        match Outcome::decode(answer) {
+        match Outcome::decode(response) {
             Ok(Outcome::Committed { .. }) => {}
             Ok(Outcome::Refused { reason }) => return Err(reason.escape_ascii().to_string()),
             _ => return Err("an unexpected response".to_owned()),

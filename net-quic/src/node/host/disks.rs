@@ -166,15 +166,15 @@ impl PeerDisks {
         }
     }
 
-    /// The disks to record for a group that `founders` bootstrap now. Omits peers whose disk is
+    /// The disks to record for a group that `initial_members` bootstrap now. Omits peers whose disk is
     /// their first.
     pub(super) fn founding(
         &self,
-        founders: impl Iterator<Item = NodeId>,
+        initial_members: impl Iterator<Item = NodeId>,
         connected: impl Fn(NodeId) -> Option<DiskId>,
     ) -> Disks {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let named = founders.filter_map(|node| {
+        let named = initial_members.filter_map(|node| {
             let first = state.first.get(&node).copied();
             // A named disk takes precedence, because a blank one may already be connected. It is
             // stored with the group, because the host stops reading named disks once group 0 has

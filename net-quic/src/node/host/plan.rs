@@ -33,9 +33,10 @@ impl ReplicaRequest {
         if group == RESERVED {
             return Err(StartError::Permanent { group });
         }
-        let is_founder = self.arrival == Arrival::Founder;
+        let is_initial_member = self.arrival == Arrival::Founder;
         let founders = self.founders.iter().copied();
-        let members = Members::new(founders.filter(|founder| is_founder || *founder != node));
+        let members =
+            Members::new(founders.filter(|founder| is_initial_member || *founder != node));
         let members = members.map_err(|source| StartError::Members {
             node,
             source: Some(source),

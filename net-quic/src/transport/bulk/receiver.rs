@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 pub(crate) async fn receive(
     shared: Arc<Shared>,
     from: NodeId,
-    mut answers: SendStream,
+    mut responses: SendStream,
     stream: RecvStream,
 ) {
     let deadline = shared.limits.frame_deadline;
@@ -35,7 +35,7 @@ pub(crate) async fn receive(
         {
             // Ignore errors: a joining node asks all peers, and stops listening after the first
             // reply.
-            let _ = write_message(&mut answers, &answer).await;
+            let _ = write_message(&mut responses, &answer).await;
             return Ok(());
         }
         let Some(TransferMessage::Offer {
@@ -53,7 +53,7 @@ pub(crate) async fn receive(
             from,
             epoch,
             manifest,
-            &mut answers,
+            &mut responses,
             frames,
             deadline,
         );
@@ -71,11 +71,11 @@ pub(crate) async fn receive(
         Err(error) => {
             tracing::warn!(peer = %from, "a snapshot did not arrive: {error}");
             let why = error.to_string();
-            let _ = write_message(&mut answers, &TransferMessage::No { why }).await;
+            let _ = write_message(&mut responses, &TransferMessage::No { why }).await;
         }
     }
-    let _ = answers.finish();
-    let _ = timeout(deadline, answers.stopped()).await;
+    let _ = responses.finish();
+    let _ = timeout(deadline, responses.stopped()).await;
 }
 
 /// The reply to a query. `None` for any other message.
@@ -105,7 +105,7 @@ async fn take(
     from: NodeId,
     epoch: Epoch,
     manifest: Manifest,
-    answers: &mut SendStream,
+    responses: &mut SendStream,
     frames: Frames,
     deadline: Duration,
 ) -> Result<(), BulkError> {
@@ -140,10 +140,10 @@ async fn take(
     });
     let Some(mut incoming) = incoming.await.ok_or_else(ended)?? else {
         transfers.received(from, manifest);
-        return write_message(answers, &TransferMessage::Have).await;
+        return write_message(responses, &TransferMessage::Have).await;
     };
     let offset = incoming.offset();
-    if let Err(error) = write_message(answers, &TransferMessage::Go { offset }).await {
+    if let Err(error) = write_message(responses, &TransferMessage::Go { offset }).await {
         *place = Some(incoming);
         return Err(error);
     }
@@ -191,7 +191,7 @@ async fn take(
             told = Instant::now();
             let bytes = incoming.offset();
             transfers.arrived(from, &manifest, bytes);
-            if let Err(error) = write_message(answers, &TransferMessage::At { bytes }).await {
+            if let Err(error) = write_message(responses, &TransferMessage::At { bytes }).await {
                 *place = Some(incoming);
                 return Err(error);
             }
@@ -208,7 +208,7 @@ async fn take(
             Err(_) => {
                 let bytes = manifest.size;
                 // The snapshot is complete even if the sender has gone.
-                let _ = write_message(answers, &TransferMessage::At { bytes }).await;
+                let _ = write_message(responses, &TransferMessage::At { bytes }).await;
             }
         }
     };
@@ -223,7 +223,7 @@ async fn take(
         });
     }
     transfers.received(from, manifest);
-    write_message(answers, &TransferMessage::Whole).await
+    write_message(responses, &TransferMessage::Whole).await
 }
 
 fn write_all(mut incoming: Incoming, pieces: &[Bytes]) -> (Incoming, Result<(), SnapshotError>) {

@@ -10,7 +10,7 @@
 use super::{ClusterSettings, ConnectionId, Scope, Values};
 use crate::transport::{
     frame::{Frames, PREFIX},
-    handshake::Refused,
+    handshake::CloseReason,
     stats::Counter,
 };
 use consensus_core::{GroupId, NodeId, Wire, codec};
@@ -84,18 +84,18 @@ impl Exchange {
         mut send: SendStream,
         mut frames: Frames,
         frame_deadline: Duration,
-    ) -> Refused {
+    ) -> CloseReason {
         if self.is_supported {
             frames.expect(FRAME_BYTES_MAX, frame_deadline);
             let both = tokio::try_join!(self.send(&mut send), self.receive(&mut frames));
-            if let Err(refused) = both {
-                return refused;
+            if let Err(close_reason) = both {
+                return close_reason;
             }
         }
         std::future::pending().await
     }
 
-    async fn send(&self, stream: &mut SendStream) -> Result<(), Refused> {
+    async fn send(&self, stream: &mut SendStream) -> Result<(), CloseReason> {
         let _ = stream.set_priority(PRIORITY);
         let mut complete = Some(Announcement::Complete);
         loop {
@@ -115,9 +115,9 @@ impl Exchange {
         }
     }
 
-    async fn receive(&self, frames: &mut Frames) -> Result<(), Refused> {
+    async fn receive(&self, frames: &mut Frames) -> Result<(), CloseReason> {
         while let Some(frame) = frames.one().await? {
-            let undecodable = |error| Refused::new(Counter::Undecodable, format!("{error}"));
+            let undecodable = |error| CloseReason::new(Counter::Undecodable, format!("{error}"));
             self.apply(Announcement::decode(frame).map_err(undecodable)?);
         }
         // No more will come, so messages must not wait for it.

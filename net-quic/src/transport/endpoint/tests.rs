@@ -111,7 +111,7 @@ impl Inbound<Message> for Losses {
 
 /// Otherwise every restart of a node would make all others log a warning.
 #[tokio::test]
-async fn a_node_that_is_stopped_in_good_order_is_lost_without_a_warning() {
+async fn graceful_shutdown_of_a_peer_logs_no_warning() {
     assert_eq!(warnings_of_a_loss(b"shutting down").await, 0);
     // The node failed, or was dropped.
     assert_ne!(warnings_of_a_loss(close::DROPPED).await, 0);
@@ -170,8 +170,8 @@ async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
             ..hostile::Hello::of(CLUSTER, THREE.0, 1)
         };
         let (dialled, _streams) = dial(&endpoint, &authority, &hello).await;
-        let refused = dialled.connection.closed().await.to_string();
-        assert!(refused.contains(why), "{refused}");
+        let rejected = dialled.connection.closed().await.to_string();
+        assert!(rejected.contains(why), "{rejected}");
     }
 }
 
@@ -201,8 +201,8 @@ async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_bet
     let (replaced, _streams) = dial(&endpoint, &authority, &hello(second)).await;
     connected(&endpoint, second).await;
     // A second machine with the same node ID.
-    let (refused, _streams) = dial(&endpoint, &authority, &hello(third)).await;
-    let why = refused.connection.closed().await.to_string();
+    let (rejected, _streams) = dial(&endpoint, &authority, &hello(third)).await;
+    let why = rejected.connection.closed().await.to_string();
     assert!(why.contains("another disk"), "{why}");
     let (_first, _streams) = dial(&endpoint, &authority, &hello(first)).await;
     connected(&endpoint, first).await;
@@ -258,9 +258,9 @@ async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
     let endpoint = bind_shared(&authority);
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
     let says_joined = async || {
-        let (dialled, (_send, mut answer)) = dial(&endpoint, &authority, &hello).await;
+        let (dialled, (_send, mut response)) = dial(&endpoint, &authority, &hello).await;
         let mut bytes = vec![0; hello.frame().len()];
-        answer.read_exact(&mut bytes).await.unwrap();
+        response.read_exact(&mut bytes).await.unwrap();
         let said = Hello::decode(&bytes.split_off(4).into()).unwrap();
         connected(&endpoint, DiskId(hello.disk)).await;
         (dialled, said.joined)
@@ -288,9 +288,9 @@ async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host
     let (_group, follows) = group(NodeId(1), DiskId(1));
     endpoint.follow(follows);
     until("the host knows it", || endpoint.shared.hello().joined).await;
-    let (_send, mut answer) = dialled.begin(&hello.frame()).await.unwrap();
+    let (_send, mut response) = dialled.begin(&hello.frame()).await.unwrap();
     let mut bytes = vec![0; hello.frame().len()];
-    let is_read = answer.read_exact(&mut bytes).await.is_ok();
+    let is_read = response.read_exact(&mut bytes).await.is_ok();
     if !is_read || !Hello::decode(&bytes.split_off(4).into()).unwrap().joined {
         let why = dialled.connection.closed().await.to_string();
         assert!(why.contains("added this node"), "{why}");

@@ -27,7 +27,7 @@ use tokio::{sync::Notify, time::sleep};
 /// The pause between rounds of queries.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The base timeout for one query.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The round trips added to that timeout. A lost query or reply is retransmitted after up to three.
 const ROUND_TRIPS: u32 = 4;
 /// The most times that the timeout doubles when a node does not reply.
@@ -36,8 +36,8 @@ const DOUBLED_MAX: u32 = 2;
 /// The timeout for a node at a distance of `round_trip`, after `late` rounds with a missing reply.
 /// It grows so that even a slow link succeeds eventually: without a reply, the replica never takes
 /// part.
-pub(super) fn answered_within(round_trip: Duration, late: u32) -> Duration {
-    (ANSWERED_WITHIN + ROUND_TRIPS * round_trip) * (1 << late.min(DOUBLED_MAX))
+pub(super) fn response_timeout(round_trip: Duration, late: u32) -> Duration {
+    (RESPONSE_TIMEOUT + ROUND_TRIPS * round_trip) * (1 << late.min(DOUBLED_MAX))
 }
 
 /// Which peers a replica without records asks.
@@ -270,16 +270,16 @@ impl SnapshotTransfers {
         drop(shared);
         let asked = connected.iter();
         let asked = asked.filter(|(node, _)| !query_state.nodes.contains(node));
-        let mut answers: FuturesUnordered<_> = asked
+        let mut responses: FuturesUnordered<_> = asked
             .map(|(node, connection)| {
-                let within = answered_within(connection.rtt(), query_state.late);
-                let answer = bulk::ask(connection, &question, within);
-                async move { (*node, answer.await) }
+                let within = response_timeout(connection.rtt(), query_state.late);
+                let response = bulk::ask(connection, &question, within);
+                async move { (*node, response.await) }
             })
             .collect();
         let mut is_complete = true;
-        while let Some((node, answer)) = answers.next().await {
-            match answer {
+        while let Some((node, response)) = responses.next().await {
+            match response {
                 Ok(TransferMessage::Limit {
                     sessions: Some(max),
                 }) => return usize::try_from(max).ok().map(RoundResult::Limit),
@@ -323,12 +323,12 @@ mod tests {
     #[test]
     fn response_timeout_grows_with_distance_and_after_each_late_response() {
         for far in [0, 300, 1_200, 2_000].map(Duration::from_millis) {
-            let [first, second] = [0, 1].map(|late| answered_within(far, late));
-            assert!(first >= ANSWERED_WITHIN + 2 * far, "{far:?}: {first:?}");
+            let [first, second] = [0, 1].map(|late| response_timeout(far, late));
+            assert!(first >= RESPONSE_TIMEOUT + 2 * far, "{far:?}: {first:?}");
             assert_eq!(second, 2 * first);
         }
         let far = Duration::from_secs(2);
-        let longest = answered_within(far, DOUBLED_MAX);
-        assert_eq!(answered_within(far, u32::MAX), longest);
+        let longest = response_timeout(far, DOUBLED_MAX);
+        assert_eq!(response_timeout(far, u32::MAX), longest);
     }
 }

@@ -1,9 +1,9 @@
 //! Asks a group's other nodes whether their disks have free space. A leader with a full disk
 //! transfers leadership to one that does.
 
-use super::{SnapshotTransfers, limit::answered_within};
+use super::{SnapshotTransfers, limit::response_timeout};
 use crate::transport::bulk::{self, BulkError, TransferMessage};
-use crate::transport::last_room::{LastRoom, RoomAnswer};
+use crate::transport::last_room::{LastRoom, RoomResponse};
 use crate::transport::peer::Peer;
 use consensus_core::{GroupId, NodeId, sorted::SortedMap};
 use futures_util::future::join_all;
@@ -48,37 +48,39 @@ impl SnapshotTransfers {
         let group = self.group;
         let asked = peers.into_iter().map(|peer| async move {
             match ask(&peer, group).await {
-                RoomAnswer::Room(is_free) => Some((peer.node, Some(is_free))),
-                RoomAnswer::Unknown => Some((peer.node, None)),
-                RoomAnswer::Missing => None,
+                RoomResponse::Room(is_free) => Some((peer.node, Some(is_free))),
+                RoomResponse::Unknown => Some((peer.node, None)),
+                RoomResponse::Missing => None,
             }
         });
         join_all(asked).await.into_iter().flatten().collect()
     }
 }
 
-async fn ask(peer: &Peer, group: GroupId) -> RoomAnswer {
+async fn ask(peer: &Peer, group: GroupId) -> RoomResponse {
     // Concurrent queries from other groups wait here, and then use the cached response.
     let mut last = peer.room.lock().await;
     let Some(connection) = peer.connection() else {
-        return RoomAnswer::Missing;
+        return RoomResponse::Missing;
     };
     if let Some(last) = *last
         && Instant::now() < last.until
     {
-        return last.answer;
+        return last.response;
     }
     let question = TransferMessage::AskRoom { group };
-    let within = answered_within(connection.rtt(), 0);
-    let (answer, kept_for) = match bulk::ask(&connection, &question, within).await {
-        Ok(TransferMessage::Room { is_free }) => (RoomAnswer::Room(is_free), CACHE_TTL),
+    let within = response_timeout(connection.rtt(), 0);
+    let (response, kept_for) = match bulk::ask(&connection, &question, within).await {
+        Ok(TransferMessage::Room { is_free }) => (RoomResponse::Room(is_free), CACHE_TTL),
         // Cache only briefly: the node may run another group that asks.
-        Err(BulkError::Refused(why)) if why == bulk::NO_REPLICA => (RoomAnswer::Unknown, CACHE_TTL),
-        Err(BulkError::Refused(_)) => (RoomAnswer::Unknown, REJECTION_CACHE_TTL),
-        Err(BulkError::Queued(_)) => (RoomAnswer::Unknown, CACHE_TTL),
-        _ => (RoomAnswer::Missing, CACHE_TTL),
+        Err(BulkError::Refused(why)) if why == bulk::NO_REPLICA => {
+            (RoomResponse::Unknown, CACHE_TTL)
+        }
+        Err(BulkError::Refused(_)) => (RoomResponse::Unknown, REJECTION_CACHE_TTL),
+        Err(BulkError::Queued(_)) => (RoomResponse::Unknown, CACHE_TTL),
+        _ => (RoomResponse::Missing, CACHE_TTL),
     };
     let until = Instant::now() + kept_for;
-    *last = Some(LastRoom { answer, until });
-    answer
+    *last = Some(LastRoom { response, until });
+    response
 }

@@ -144,9 +144,9 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
     let connection = connection(&transfers, NodeId(2)).await;
     let mut others = Vec::new();
     for _ in 0..bulk::STREAMS {
-        let (mut stream, answers) = connection.open_bi().await.unwrap();
+        let (mut stream, responses) = connection.open_bi().await.unwrap();
         stream.write_all(&[1]).await.unwrap();
-        others.push((stream, answers));
+        others.push((stream, responses));
     }
     let epoch = manifest.epoch;
     let sent = bulk::send(&shared, &transfers, NodeId(2), epoch, &manifest).await;
@@ -177,14 +177,14 @@ async fn snapshots_that_do_not_move_leave_room_for_messages() {
     }
     let mut streams = Vec::new();
     for group in groups {
-        let (mut stream, answers) = connection.open_bi().await.unwrap();
+        let (mut stream, responses) = connection.open_bi().await.unwrap();
         let offer = bulk::TransferMessage::Offer {
             group,
             epoch: Epoch::of_term(1),
             manifest: manifest(),
         };
         bulk::write_message(&mut stream, &offer).await.unwrap();
-        streams.push((stream, answers));
+        streams.push((stream, responses));
     }
     let piece = vec![0; 64 << 10];
     for (stream, _) in &mut streams {
@@ -393,7 +393,10 @@ async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() 
     let _asked_too = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
     let question = bulk::TransferMessage::AskLimit { group: GroupId(0) };
     let ask = || bulk::ask(&connection, &question, Duration::from_secs(20));
-    assert!(ask().now_or_never().is_none(), "it was answered at once");
+    assert!(
+        ask().now_or_never().is_none(),
+        "the response came immediately"
+    );
     // Queries are handled in order.
     let second = ask().await;
     assert!(matches!(second, Err(BulkError::Refused(_))));
@@ -439,8 +442,8 @@ async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let mut query_state = limit::QueryState::default();
     while query_state.nodes.is_empty() {
-        let answer = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
-        assert_eq!(answer.await, Some(limit::RoundResult::AskAgain));
+        let response = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
+        assert_eq!(response.await, Some(limit::RoundResult::AskAgain));
     }
     // The initial member has applied nothing yet.
     let founds = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
@@ -448,11 +451,14 @@ async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
     let (sender, _arrived) = mpsc::unbounded_channel();
     let inbound = limit.gate(Arrivals(sender), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
-    let answer = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
-    assert_eq!(answer.await, Some(limit::RoundResult::AskAgain));
-    assert!(query_state.nodes.is_empty(), "it does not refuse any more");
-    let late_founder = joins.ask_limit(&limit, LimitQuery::Senders).await;
-    assert_eq!(late_founder, None, "the group has not begun");
+    let response = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
+    assert_eq!(response.await, Some(limit::RoundResult::AskAgain));
+    assert!(
+        query_state.nodes.is_empty(),
+        "it no longer rejects the query"
+    );
+    let late_initial_member = joins.ask_limit(&limit, LimitQuery::Senders).await;
+    assert_eq!(late_initial_member, None, "the group has not begun");
     founds.confirm();
     assert_eq!(joins.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
     assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, Some(7));

@@ -141,7 +141,7 @@ let dir = temp.path().join("cluster");
     );
     let rows: Vec<i64> = contents[0].1.iter().map(|(number, _)| *number).collect();
     let once: BTreeSet<i64> = rows.iter().copied().collect();
-    assert_eq!(rows.len(), once.len(), "a command was carried out twice");
+    assert_eq!(rows.len(), once.len(), "a command was executed twice");
     assert_eq!(once, acknowledged, "rows that were acknowledged");
 
     // A node that is still replaying its log may report no checksum, so wait for a verdict.

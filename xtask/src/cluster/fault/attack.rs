@@ -53,7 +53,7 @@ pub(super) struct Attack {
     node: NodeId,
     fault: Fault,
     tries: Arc<AtomicU64>,
-    refused_before: u64,
+    rejected_before: u64,
     _attackers: JoinSet<()>,
 }
 
@@ -81,7 +81,7 @@ impl Attack {
             identity,
             tries: Arc::default(),
         };
-        let refused_before = refused(fault, node, nodes).await?;
+        let rejected_before = rejected(fault, node, nodes).await?;
         let mut attackers = JoinSet::new();
         match fault {
             Fault::Badcert(_, why) => {
@@ -101,7 +101,7 @@ impl Attack {
             node,
             fault: fault.clone(),
             tries: attacker.tries,
-            refused_before,
+            rejected_before,
             _attackers: attackers,
         })
     }
@@ -115,16 +115,16 @@ impl Attack {
         if !nodes.alive().contains(&self.node) {
             return Ok(format!("{tries} tries; the node does not run any more"));
         }
-        let now = refused(&self.fault, self.node, nodes).await?;
-        let refused = now.saturating_sub(self.refused_before);
+        let now = rejected(&self.fault, self.node, nodes).await?;
+        let rejected = now.saturating_sub(self.rejected_before);
         let names: Vec<_> = counters(&self.fault).iter().map(|c| c.name()).collect();
         let said = format!(
-            "{tries} tries at node {}, which counts {refused} more as {}",
+            "{tries} tries at node {}, which counts {rejected} more as {}",
             self.node,
             names.join(" or ")
         );
         // Slow connections are rejected only after a timeout.
-        if refused == 0 && !matches!(self.fault, Fault::Slowloris(_)) {
+        if rejected == 0 && !matches!(self.fault, Fault::Slowloris(_)) {
             bail!("{said}: it has let malicious peers in");
         }
         Ok(said)
@@ -132,7 +132,7 @@ impl Attack {
 }
 
 /// The number of attackers that the node has rejected so far.
-async fn refused(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
+async fn rejected(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
     let look = nodes.inspect(node).await;
     let look = look.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
     let counted = counters(fault).iter();

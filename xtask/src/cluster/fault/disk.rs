@@ -106,9 +106,9 @@ impl FaultInjector {
             if !matches!(self.faults()[fault].fault, Fault::Enospc(_)) {
                 continue;
             }
-            let can_answer = |node: &&NodeId| alive.contains(node) && !stopped.contains(node);
+            let can_respond = |node: &&NodeId| alive.contains(node) && !stopped.contains(node);
             let asked = targets.iter().filter(|node| ending.contains(node));
-            for node in asked.filter(can_answer) {
+            for node in asked.filter(can_respond) {
                 if matches!(nodes.disk(*node, "well enospc").await, Ok(false)) {
                     self.full.insert((fault, *node));
                 }
@@ -199,11 +199,11 @@ impl FaultInjector {
         let (running, crashed) = (nodes.alive(), nodes.crashed().clone());
         let specs: Vec<_> = self.schedule.faults.iter().cloned().enumerate().collect();
         // End all faults first, so that they are not injected again into restarted nodes.
-        let mut struck = self.end_all();
+        let mut affected = self.end_all();
         for (fault, spec) in specs {
             let raised = self.end_attacks(fault, nodes).await;
             raised.with_context(|| format!("--fault '{spec}'"))?;
-            for node in struck.remove(&fault).unwrap_or_default() {
+            for node in affected.remove(&fault).unwrap_or_default() {
                 let crash_log = crashed.get(&node);
                 let broken = |what: &str| format!("--fault '{spec}': node {node} {what}");
                 match spec.fault {
@@ -247,7 +247,7 @@ pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<S
     let Err(error) = nodes.restart(node).await else {
         bail!("node {node} has started on a damaged disk");
     };
-    let why = refused(&error.to_string(), &nodes.data(node)).map(str::to_owned);
+    let why = startup_error(&error.to_string(), &nodes.data(node)).map(str::to_owned);
     match why {
         Some(why) => Ok(format!("node {node} refuses to start: {why}")),
         None => Err(error.context(format!(
@@ -258,7 +258,7 @@ pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<S
 
 /// Extracts a node's error about the log in `data` from the description of its exit. `None` if it
 /// exited for another reason, such as a panic or a port in use.
-fn refused<'a>(said: &'a str, data: &Path) -> Option<&'a str> {
+fn startup_error<'a>(said: &'a str, data: &Path) -> Option<&'a str> {
     let (how, words) = said.split_once("; it said: ")?;
     // Warnings may precede the error.
     let (_, why) = words.rsplit_once("error: ")?;
@@ -317,7 +317,7 @@ mod tests {
             ),
             ("ended with status 2".to_owned(), None),
         ] {
-            assert_eq!(refused(&format!("node 2 {said}"), data), why, "{said}");
+            assert_eq!(startup_error(&format!("node 2 {said}"), data), why, "{said}");
         }
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct FaultInjector {
     pub(super) killed_as: KilledTargets,
     pub(super) cuts: Cuts,
     /// The targets of each active fault, to be healed when it ends.
-    struck: SortedMap<usize, Vec<NodeId>>,
+    affected: SortedMap<usize, Vec<NodeId>>,
     /// Faults that were configured and did not happen.
     pub(super) missed: Vec<String>,
     /// Nodes whose log can no longer be opened.
@@ -68,7 +68,7 @@ impl FaultInjector {
             links,
             killed_as: KilledTargets::default(),
             cuts: Cuts::default(),
-            struck: SortedMap::new(),
+            affected: SortedMap::new(),
             missed: Vec::new(),
             damaged: SortedSet::new(),
             failing: SortedSet::new(),
@@ -195,12 +195,12 @@ impl FaultInjector {
 
     /// Forgets all active faults, and returns their targets.
     pub(super) fn end_all(&mut self) -> SortedMap<usize, Vec<NodeId>> {
-        std::mem::take(&mut self.struck)
+        std::mem::take(&mut self.affected)
     }
 
     /// The active faults with their targets, in the order in which they began.
     pub(super) fn lasting(&self) -> Vec<(usize, Vec<NodeId>)> {
-        let lasting = self.struck.iter();
+        let lasting = self.affected.iter();
         let mut lasting: Vec<_> = lasting.map(|(f, targets)| (*f, targets.clone())).collect();
         let began = |fault: &usize| self.reports.get(fault).map_or(0.0, |report| report.at_s);
         lasting.sort_by(|(a, _), (b, _)| began(a).total_cmp(&began(b)));
@@ -233,7 +233,7 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let is_late = self.is_late(at);
         let targets = if is_late { Vec::new() } else { targets };
-        self.struck.insert(fault, targets.clone());
+        self.affected.insert(fault, targets.clone());
         self.reports.insert(
             fault,
             FaultReport {
@@ -285,17 +285,17 @@ impl FaultInjector {
         spec: &FaultSpec,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let struck = self.struck.remove(&fault).unwrap_or_default();
+        let affected = self.affected.remove(&fault).unwrap_or_default();
         let kind = &spec.fault;
         match kind.family() {
-            FaultFamily::Process => self.heal_processes(fault, kind, &struck, nodes).await,
+            FaultFamily::Process => self.heal_processes(fault, kind, &affected, nodes).await,
             FaultFamily::Link => self.restore_links(kind, nodes).await,
             FaultFamily::Partition => {
                 let commands = self.cuts.end(fault);
                 tell(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.clear_disk_faults(fault, spec, &struck, nodes).await
+                self.clear_disk_faults(fault, spec, &affected, nodes).await
             }
             FaultFamily::Peer => self.end_attacks(fault, nodes).await,
             // These changes are permanent.
@@ -498,8 +498,8 @@ mod tests {
         let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
         let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
         let (inject, late) = (injector.moments()[0], Duration::from_millis(2_001));
-        let struck = injector.act(inject, late, vec![NodeId(1)], &mut nodes);
-        struck.await.expect("there is nothing to do");
+        let injection = injector.act(inject, late, vec![NodeId(1)], &mut nodes);
+        injection.await.expect("there is nothing to do");
         assert_eq!(nodes.alive(), [NodeId(1)]);
         let missed = injector.missed();
         assert!(

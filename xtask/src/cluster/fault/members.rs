@@ -83,8 +83,8 @@ async fn transfer(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<S
     for group in &groups {
         let group = nodes.operator().group(*group);
         // Do not retry: a failed transfer is a valid result.
-        let answer = group.manage(Manage::Transfer(to), TIMEOUT).await;
-        match ManageError::decode::<NodeId>(answer) {
+        let response = group.manage(Manage::Transfer(to), TIMEOUT).await;
+        match ManageError::decode::<NodeId>(response) {
             Ok(leader) => leads.push(leader),
             Err(ManageError::TransferFailed) => {}
             Err(error) => return Err(error).context("handing leadership over"),

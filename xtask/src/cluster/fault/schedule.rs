@@ -231,7 +231,7 @@ mod tests {
         Schedule::new(&texts, 3, Duration::from_secs(8))
     }
 
-    fn refused(texts: &[&str]) -> String {
+    fn rejection(texts: &[&str]) -> String {
         let error = schedule(texts).expect_err("it cannot be done");
         assert!(error.is::<crate::exit_status::Refusal>());
         let text = error.to_string();
@@ -271,7 +271,7 @@ mod tests {
             (&["kill:4@2s", "add:4@1s"], "there are 3 nodes"),
             (&["readmit:2@1s"], "nothing damages the disk of 2"),
         ] {
-            let said = refused(texts);
+            let said = rejection(texts);
             assert!(said.contains(why), "{said}");
         }
     }

@@ -24,7 +24,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A script for the shell, and where to send the result.
 struct Request {
     script: String,
-    answer: Option<oneshot::Sender<anyhow::Result<String>>>,
+    reply: Option<oneshot::Sender<anyhow::Result<String>>>,
 }
 
 /// A handle to the shell. Dropping it closes the shell's input, upon which the shell cleans up.
@@ -79,14 +79,14 @@ impl Shell {
     /// # Errors
     /// The output of a script that fails; or that the connection was lost.
     pub(super) async fn ask(&self, script: &str) -> anyhow::Result<String> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         // If the shell has ended, the receiver below reports that.
         let _ = self.orders.send(Request {
             script: script.to_owned(),
-            answer: Some(answer),
+            reply: Some(reply),
         });
-        match answered.await {
-            Ok(answer) => answer,
+        match receiver.await {
+            Ok(reply) => reply,
             Err(_) => bail!("the connection was lost"),
         }
     }
@@ -95,7 +95,7 @@ impl Shell {
     pub(super) fn tell(&self, script: &str) {
         let _ = self.orders.send(Request {
             script: script.to_owned(),
-            answer: None,
+            reply: None,
         });
     }
 }
@@ -114,15 +114,15 @@ impl Connection {
                 // Later output would be mistaken for that of the next script.
                 Err(_) => Err(anyhow!("no response within {} s", TIMEOUT.as_secs())),
             };
-            match (done, order.answer) {
-                (Ok(done), Some(answer)) => {
-                    let _ = answer.send(done);
+            match (done, order.reply) {
+                (Ok(done), Some(reply)) => {
+                    let _ = reply.send(done);
                 }
                 (Ok(_), None) => {}
                 // The connection is lost. Callers that still wait notice it because their senders are dropped.
-                (Err(lost), answer) => {
-                    if let Some(answer) = answer {
-                        let _ = answer.send(Err(lost));
+                (Err(lost), reply) => {
+                    if let Some(reply) = reply {
+                        let _ = reply.send(Err(lost));
                     }
                     return;
                 }

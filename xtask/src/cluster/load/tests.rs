@@ -52,7 +52,7 @@ type Stored = Mutex<(BTreeMap<Bytes, (u64, Bytes)>, u64)>;
 /// The number of operations in flight, its peak, and the shortest timeout that any had.
 #[derive(Default)]
 struct Seen {
-    under_way: usize,
+    in_flight: usize,
     most: usize,
     shortest: Option<Duration>,
 }
@@ -61,8 +61,8 @@ struct Nodes(Vec<Behaviour>, Stored, Mutex<Seen>);
 
 impl Nodes {
     /// Executes an operation. Versions count all writes.
-    fn carry_out(&self, body: Bytes, keeps: bool) -> kv::Outcome {
-        let (stored, writes) = &mut *self.1.lock().expect("nobody has panicked");
+    fn execute(&self, body: Bytes, keeps: bool) -> kv::Outcome {
+        let (stored, writes) = &mut *self.1.lock().expect("the lock is not poisoned");
         match kv::decode(body).expect("it is an operation") {
             kv::Operation::Put { key, value } => {
                 *writes += 1;
@@ -144,16 +144,16 @@ impl Caller for Nodes {
                 Ok(Answer::Done(kv::encode(&aborted)))
             }
             does @ (Behaviour::Store | Behaviour::Forget) => {
-                let seen = || self.2.lock().expect("nobody has panicked");
+                let seen = || self.2.lock().expect("the lock is not poisoned");
                 {
                     let mut seen = seen();
-                    seen.under_way += 1;
-                    seen.most = seen.most.max(seen.under_way);
+                    seen.in_flight += 1;
+                    seen.most = seen.most.max(seen.in_flight);
                     seen.shortest = Some(seen.shortest.map_or(timeout, |least| least.min(timeout)));
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                seen().under_way -= 1;
-                let outcome = self.carry_out(body, matches!(does, Behaviour::Store));
+                seen().in_flight -= 1;
+                let outcome = self.execute(body, matches!(does, Behaviour::Store));
                 Ok(Answer::Done(kv::encode(&outcome)))
             }
             Behaviour::Silence => {
@@ -305,7 +305,7 @@ async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
         }
         let unread = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
         assert_eq!(unread.expect("the workload is good"), None);
-        let seen = load.caller.2.lock().expect("nobody has panicked");
+        let seen = load.caller.2.lock().expect("the lock is not poisoned");
         assert_eq!(seen.most, most, "{payload} bytes, {clients} clients");
         assert!(seen.shortest >= Some(tried), "{:?}", seen.shortest);
     }

@@ -125,8 +125,10 @@ impl Nodes {
                 Some((node, distance))
             }));
         }
-        let answers = asking.join_all().await.into_iter();
-        let mut known: Vec<_> = answers.filter_map(|answer| answer.ok().flatten()).collect();
+        let responses = asking.join_all().await.into_iter();
+        let mut known: Vec<_> = responses
+            .filter_map(|response| response.ok().flatten())
+            .collect();
         let distances = |known: &[(NodeId, Distance)]| -> Vec<_> {
             known.iter().map(|(_, distance)| *distance).collect()
         };
@@ -182,11 +184,11 @@ mod tests {
         near.learn(early, 2);
         host.learn(r#"{"node": 2, "groups": []}"#, 2);
         let mut known = [(NodeId(1), near), (NodeId(2), host)];
-        let answers = Mutex::new(vec![later, early]);
+        let responses = Mutex::new(vec![later, early]);
         let ask = async |node: NodeId, _: Duration| {
             assert_eq!(node, NodeId(1), "the other one never tells");
-            let answer = answers.lock().expect("nobody has panicked").pop();
-            answer.map(str::to_owned)
+            let response = responses.lock().expect("the lock is not poisoned").pop();
+            response.map(str::to_owned)
         };
         ask_again(&mut known, 2, Duration::from_secs(3600), ask).await;
         let [(_, near), (_, host)] = known;

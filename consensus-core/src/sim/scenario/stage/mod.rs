@@ -336,10 +336,10 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             {
                 continue;
             }
-            let Some(place) = self.at_once() else {
+            let Some(place) = self.next_automatic_sync() else {
                 return Ok(());
             };
-            self.sync_at_once(place)?;
+            self.sync_automatically(place)?;
         }
     }
 

@@ -194,7 +194,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     /// Finds a node whose disk has unsynced records and syncs on its own.
-    pub(super) fn at_once(&self) -> Option<usize> {
+    pub(super) fn next_automatic_sync(&self) -> Option<usize> {
         (0..self.pace.disks.len()).find(|place| {
             let node = &self.world.nodes[*place];
             let is_syncing = self.pace.syncing[*place].is_some();
@@ -210,7 +210,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// Syncs a disk after its configured duration, or immediately if it has none or the cluster
     /// runs freely.
-    pub(super) fn sync_at_once(&mut self, place: usize) -> Result<(), String> {
+    pub(super) fn sync_automatically(&mut self, place: usize) -> Result<(), String> {
         let now = self.world.now;
         match self.pace.disks[place] {
             Syncs::Takes(span) if self.is_timed => {

@@ -188,7 +188,7 @@ fn a_key_that_no_table_has_is_not_sent_elsewhere() {
 }
 
 #[test]
-fn others_are_told_where_they_reach_a_node_and_not_where_it_listens() {
+fn peers_are_told_the_advertised_address_and_not_the_listen_address() {
     let everywhere = GOOD.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
     let config = read("announced", &everywhere).expect("it is good");
     let announced = config.announced().map(|host| host.to_string());
@@ -386,7 +386,7 @@ joins = {{
 
 /// Text copied from a web page may contain a zero-width space.
 #[test]
-fn characters_that_no_one_sees_are_skipped_in_addresses_and_disks() {
+fn invisible_characters_are_skipped_in_addresses_and_disks() {
     let text = GOOD.replace(":4700\"", ":4700\u{200b}\"");
     let text = format!("disk = \"0a\u{200b}\"{text}");
     let config = read("invisible", &text).expect("it is good");
