@@ -307,8 +307,8 @@ fn key_does_not_pin_the_command_that_first_wrote_it() {
         lease: Some(1),
     };
     for at in 2..=4 {
-        store.carry_out(at, put(at, command.slice(8..)));
-        store.carry_out(at + 10, put(at, "short".into()));
+        store.execute(at, put(at, command.slice(8..)));
+        store.execute(at + 10, put(at, "short".into()));
     }
     // The lease's expiry records the deleted keys in the history.
     store.history.clear();
@@ -320,7 +320,7 @@ fn key_does_not_pin_the_command_that_first_wrote_it() {
             changes: vec![(command.slice(..5), value)],
             lease: None,
         };
-        store.carry_out(at, transact);
+        store.execute(at, transact);
     }
     assert_eq!(store.history.len(), 5);
     assert!(command.is_unique());
