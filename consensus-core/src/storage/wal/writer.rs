@@ -326,9 +326,11 @@ impl Writer {
         // Overwriting zeros makes a sync cheaper than writing into preallocated space, whose extent
         // must be marked as written. It also writes everything twice, which from 8 KiB per write
         // group on saves less than a fifth of the sync's time, and from 32 KiB on nothing. The
-        // average keeps an occasional small write group from triggering it.
+        // average spans about as many write groups as the zeros would serve. With a shorter one,
+        // every few small write groups would trigger it, and the whole log would be written twice.
         let ahead = self.options.zero_ahead;
-        self.state.usual = (7 * self.state.usual + length) / 8;
+        // A single checkpoint must not disable it for long.
+        self.state.usual = (63 * self.state.usual + length.min(ahead / 16)) / 64;
         let pays = length.max(self.state.usual) < ahead / 128;
         let mut zeros_end = end;
         if end > segment.zeroed && end < segment.length && pays {
