@@ -250,6 +250,21 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         true
     }
 
+    /// Whether this node leads, and its newest entries are neither locally durable nor committed.
+    /// A driver may hold [proposals](Self::proposed_bytes) meanwhile: they would only wait for the
+    /// next sync, and together they need fewer messages. Default: false. Must be cheap.
+    fn has_batch_in_flight(&self) -> bool {
+        false
+    }
+
+    /// The size of `request` if it is a proposal that may wait for the
+    /// [batch in flight](Self::has_batch_in_flight). Default: `None`.
+    #[must_use]
+    fn proposed_bytes(request: &Self::Request) -> Option<usize> {
+        let _ = request;
+        None
+    }
+
     /// Whether this node of a replicated log sends or awaits heartbeats or votes, rather than being
     /// [quiesced](Protocol::may_rest). A host scales up default timeouts while hundreds of its
     /// groups are awake. Default: true. Must be cheap.

@@ -4,7 +4,7 @@ use crate::{
     config::{Config, Options},
     group,
     invariant::MultiPaxosInvariants,
-    node::MultiPaxos,
+    node::{MultiPaxos, Role},
     record::Record,
 };
 use alloc::{
@@ -19,7 +19,7 @@ use consensus_core::{
     Algorithm, Ballot, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, RecoverError,
     Timeouts,
     admission::{OwnDisk, Roster},
-    contract::replicated_log::{Event, History, Member, Membership},
+    contract::replicated_log::{Event, History, Member, Membership, Request},
     log::{Eviction, Run},
     service::{
         Churn,
@@ -236,6 +236,14 @@ impl Algorithm for MultiPaxos {
 
     fn is_awake(&self) -> bool {
         !self.is_resting()
+    }
+
+    fn has_batch_in_flight(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.persisted_index.max(self.chosen) < leader.last)
+    }
+
+    fn proposed_bytes(request: &Request) -> Option<usize> {
+        request.proposed_bytes()
     }
 
     fn can_wait(event: &Event) -> bool {

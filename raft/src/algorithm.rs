@@ -12,7 +12,7 @@ use consensus_core::{
     Algorithm, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, Protocol, RecoverError,
     Timeouts,
     admission::{OwnDisk, Roster},
-    contract::replicated_log::{Event, History, LogView, Member, Membership, SnapshotId},
+    contract::replicated_log::{Event, History, LogView, Member, Membership, Request, SnapshotId},
     log::{Eviction, Run},
     majority,
     service::{
@@ -307,6 +307,14 @@ impl Algorithm for Raft {
 
     fn is_awake(&self) -> bool {
         !self.is_resting()
+    }
+
+    fn has_batch_in_flight(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.persisted_index.max(self.commit) < self.log.last())
+    }
+
+    fn proposed_bytes(request: &Request) -> Option<usize> {
+        request.proposed_bytes()
     }
 
     fn can_wait(event: &Event) -> bool {

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod apply;
+mod batching;
 mod coordinator_killed;
 mod cost_sheet;
 mod failover;

@@ -152,6 +152,17 @@ pub enum Event {
     },
 }
 
+impl Request {
+    /// The size of the commands, if this is a proposal.
+    #[must_use]
+    pub const fn proposed_bytes(&self) -> Option<usize> {
+        match self {
+            Self::Propose { commands, .. } => Some(commands.payload_bytes()),
+            _ => None,
+        }
+    }
+}
+
 impl Event {
     /// Whether the application needs this event only to interpret later ones, so that no thread has
     /// to be woken for it.

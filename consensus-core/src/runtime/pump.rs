@@ -39,6 +39,10 @@ use tokio::{
 /// How long a stopping node waits for an application that does not return.
 const SERVICE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Proposals of this total size no longer wait for the batch in flight. A larger batch would save
+/// nothing, and the network would idle during the sync.
+const HELD_BYTES_MAX: usize = 32 << 10;
+
 /// How long a leader that is shutting down waits for another node to take over, given the
 /// `round_trip` to the farthest node.
 #[must_use]
@@ -332,9 +336,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     let broken = lock(&channel.broken).take();
                     return Err(broken.unwrap_or(NodeError::Panicked { task: "service" }));
                 }
-                if self.requests.is_empty() {
-                    channel.take_requests(&mut self.requests);
-                }
+                channel.take_requests(&mut self.requests);
                 false
             }
         };
@@ -350,7 +352,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             && (self.taken.log.is_empty() || reads != Reads::Everything)
             && self.taken.unreachable.is_empty()
             && self.outbound.home.is_empty()
-            && self.requests.is_empty()
+            && (self.requests.is_empty() || self.holds_requests())
             && !asked
             && !has_read
             && !is_due(self.timers.next())
@@ -376,7 +378,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// peers, and the report is picked up with their responses or, failing that, the next
     /// heartbeat.
     fn needs_disk(&self) -> bool {
-        self.gate.is_waiting() || self.protocol.needs_disk() || self.reads() != Reads::Everything
+        self.gate.is_waiting()
+            || !self.requests.is_empty()
+            || self.protocol.needs_disk()
+            || self.reads() != Reads::Everything
+    }
+
+    /// Whether the pending requests wait for the batch in flight, so that a group has one batch in
+    /// flight at a time. A lone client never waits, because its previous command is committed. Any
+    /// other request, such as a read, releases the proposals before it.
+    fn holds_requests(&self) -> bool {
+        self.protocol.has_batch_in_flight() && {
+            let bytes: Option<usize> = self.requests.iter().map(A::proposed_bytes).sum();
+            bytes.is_some_and(|bytes| bytes < HELD_BYTES_MAX)
+        }
     }
 
     /// Which lanes may be read. This backpressure bounds the backlogs of the disk and the
@@ -437,16 +452,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 .handle(now, Input::Unreachable(node), &mut self.effects);
         }
         self.receive(now, reads);
-        self.inputs += self.requests.len();
+        let from_earlier = self.requests.len();
         if let Application::Together(runner) = &mut self.application {
             self.inputs += runner.taken();
             runner.handle_calls(now);
             runner.wake(now);
             self.requests.append(runner.requests());
         }
-        for request in self.requests.drain(..) {
-            self.protocol
-                .handle(now, Input::Request(request), &mut self.effects);
+        if !self.holds_requests() {
+            self.inputs += from_earlier;
+            for request in self.requests.drain(..) {
+                self.protocol
+                    .handle(now, Input::Request(request), &mut self.effects);
+            }
         }
         while let Some(timer) = self.timers.pop(now) {
             self.protocol

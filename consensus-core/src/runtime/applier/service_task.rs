@@ -179,9 +179,9 @@ impl<A: Algorithm> ServiceChannel<A> {
         }
     }
 
-    /// For the pump: takes the service's requests. `requests` must be empty.
+    /// For the pump: appends the service's requests to `requests`.
     pub(in crate::runtime) fn take_requests(&self, requests: &mut Vec<A::Request>) {
-        mem::swap(&mut *lock(&self.requests), requests);
+        requests.append(&mut lock(&self.requests));
     }
 
     /// For the pump: tells the service to stop.

@@ -1,0 +1,140 @@
+//! A leader keeps one batch in flight.
+
+#![allow(clippy::unwrap_used)]
+
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, GroupId, Lsn, Sequence,
+    runtime::{self, Options, Placement, Reply, Runnable, Running},
+    service::Answer,
+    storage::{Append, Completion, Disk},
+};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+struct DiskState {
+    completion: Box<dyn Completion>,
+    is_paused: bool,
+    last: Lsn,
+    forced_appends: usize,
+}
+
+/// A disk that reports nothing while it is paused.
+#[derive(Clone)]
+struct PausedDisk(Arc<Mutex<DiskState>>);
+
+impl PausedDisk {
+    fn pause(&self) {
+        let mut state = self.0.lock().unwrap();
+        (state.is_paused, state.forced_appends) = (true, 0);
+    }
+
+    /// Reports the records so far.
+    fn sync(&self) {
+        let state = self.0.lock().unwrap();
+        state.completion.durable(GroupId(0), state.last);
+    }
+
+    fn resume(&self) {
+        self.0.lock().unwrap().is_paused = false;
+        self.sync();
+    }
+
+    fn forced_appends(&self) -> usize {
+        self.0.lock().unwrap().forced_appends
+    }
+}
+
+impl Disk for PausedDisk {
+    fn append(&mut self, append: Append) {
+        let mut state = self.0.lock().unwrap();
+        state.last = append.last();
+        state.forced_appends += usize::from(append.forced);
+        if !state.is_paused {
+            state.completion.durable(append.group, append.last());
+        }
+    }
+
+    fn release(&mut self, _: GroupId, _: Lsn) {}
+
+    fn backlog(&self) -> usize {
+        0
+    }
+}
+
+/// Opens one session after another, each in a batch of its own.
+async fn open_sessions<A: Runnable>(
+    node: &Running<A>,
+    clients: &[u128],
+    body: usize,
+) -> Vec<Reply> {
+    let mut replies = Vec::new();
+    for client in clients {
+        let body = Bytes::from(vec![0; body]);
+        replies.push(node.handle().call(ClientId(*client), Sequence(0), body));
+        settle().await;
+    }
+    replies
+}
+
+/// The paused clock advances only once every task waits.
+async fn settle() {
+    tokio::time::sleep(Duration::from_millis(1)).await;
+}
+
+async fn one_batch_is_in_flight<A: Runnable>() {
+    let options = Options {
+        placement: Placement::Together,
+        idle_poll: Duration::ZERO,
+        ..Options::default()
+    };
+    let (mut nodes, mut disks) = (Vec::new(), Vec::new());
+    for mut parts in runtime::parts::<A>(3, &A::Options::default(), &options) {
+        let disk = PausedDisk(Arc::new(Mutex::new(DiskState {
+            completion: Box::new(parts.reports.completion()),
+            is_paused: false,
+            last: Lsn::ZERO,
+            forced_appends: 0,
+        })));
+        parts.disk = Box::new(disk.clone());
+        disks.push(disk);
+        nodes.push(runtime::start(parts).unwrap());
+    }
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let leads = |node: &Running<A>| node.status().leader == Some(node.node());
+    let place = nodes.iter().position(leads).unwrap();
+    let (leader, disk) = (&nodes[place], disks.remove(place));
+
+    disks.iter().chain([&disk]).for_each(PausedDisk::pause);
+    let mut replies = open_sessions(leader, &[1, 2, 3], 0).await;
+    assert_eq!(disk.forced_appends(), 1, "only the first is proposed");
+
+    disk.sync();
+    settle().await;
+    assert_eq!(disk.forced_appends(), 2, "a local sync releases the others");
+
+    replies.extend(open_sessions(leader, &[4], 64 << 10).await);
+    assert_eq!(disk.forced_appends(), 3, "a large command does not wait");
+
+    replies.extend(open_sessions(leader, &[5, 6], 0).await);
+    disks.iter().for_each(PausedDisk::resume);
+    settle().await;
+    assert_eq!(disk.forced_appends(), 4, "a commit releases them too");
+
+    disk.resume();
+    for reply in replies {
+        assert!(matches!(reply.await, Answer::Done(_)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn raft_keeps_one_batch_in_flight() {
+    one_batch_is_in_flight::<raft::Raft>().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn multipaxos_keeps_one_batch_in_flight() {
+    one_batch_is_in_flight::<multipaxos::MultiPaxos>().await;
+}
