@@ -88,7 +88,7 @@ pub fn nothing_done(counts: &Counts) -> Option<String> {
         ..
     } = *counts;
     (done == 0).then(|| match failed + aborted + timeouts {
-        0 => "nothing was done: no operation was even begun".to_owned(),
+        0 => "nothing was done: no operation was started".to_owned(),
         _ => format!(
             "nothing was done: {failed} operations failed, {aborted} were aborted, {timeouts} timed out"
         ),
@@ -101,7 +101,7 @@ pub fn nothing_done(counts: &Counts) -> Option<String> {
 pub fn overloaded(counts: &Counts) -> Option<String> {
     let (given_up, all) = (counts.failed + counts.timeouts, counts.completed());
     (given_up as f64 > GIVEN_UP * all as f64)
-        .then(|| format!("overloaded: {given_up} of {all} operations were given up"))
+        .then(|| format!("overloaded: {given_up} of {all} operations were abandoned"))
 }
 
 /// The requested and the achieved operations per second of an open loop, if they differ by more
@@ -145,14 +145,17 @@ fn rate(evidence: &Evidence) -> Option<String> {
     let (asked, reached) = evidence.rate?;
     let holds = (asked - reached).abs() <= RATE * asked;
     (!holds).then(|| {
-        format!("rate: {reached:.1} operations a second of {asked:.1} asked for; latency is that of an overloaded system")
+        format!(
+            "rate: {reached:.1} operations per second of {asked:.1} requested; latency is that of \
+             an overloaded system"
+        )
     })
 }
 
 fn lost(evidence: &Evidence) -> Option<String> {
     (evidence.lost > 0).then(|| {
         format!(
-            "lost: {} operations were neither answered nor timed out",
+            "lost: {} operations neither completed nor timed out",
             evidence.lost
         )
     })
@@ -275,7 +278,7 @@ mod tests {
         let counts = recorder.measured().counts;
         assert_eq!(
             overloaded(&counts).as_deref(),
-            Some("overloaded: 7500 of 10000 operations were given up")
+            Some("overloaded: 7500 of 10000 operations were abandoned")
         );
         let few = Counts {
             done: 9_800,

@@ -130,7 +130,7 @@ fn tell(when: &str, all: &mut [Left]) {
     );
     let unsealed: Vec<&Left> = all.iter().filter(|left| left.unsealed > 0).collect();
     let Some(most) = unsealed.iter().map(|left| left.unsealed).max() else {
-        println!("  nothing was left that nothing vouched for");
+        println!("  no acknowledged record was left unsealed");
         return;
     };
     let longest = unsealed
@@ -139,7 +139,7 @@ fn tell(when: &str, all: &mut [Left]) {
         .max()
         .unwrap_or_default();
     println!(
-        "  {} left acknowledged records that nothing vouched for: at most {most} (a batch has {BATCH}), \
+        "  {} left acknowledged records unsealed: at most {most} (a batch has {BATCH}), \
          acknowledged at most {:.1} ms before",
         unsealed.len(),
         longest.as_secs_f64() * 1e3
@@ -195,7 +195,7 @@ fn judge(directory: &Path, acknowledged: u64, age: Duration) -> Left {
     if let Some(vouched) = acknowledged.iter().rev().find(|place| place.sealed) {
         assert!(
             flipped(directory, vouched),
-            "record {} is cut in silence",
+            "record {} was silently truncated",
             vouched.lsn
         );
     }

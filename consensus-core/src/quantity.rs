@@ -154,7 +154,10 @@ impl Kind {
         let Some((_, factor)) = exact.or_else(any_case) else {
             let known: Vec<_> = units().map(|(name, _)| *name).collect();
             let known = known.join(" ");
-            return Err(self.invalid(&format!("`{unit}` is none of the units {}", known.trim())));
+            return Err(self.invalid(&format!(
+                "`{unit}` is not one of the units {}",
+                known.trim()
+            )));
         };
         let digits = number.replace('_', "");
         let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));

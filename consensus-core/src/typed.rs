@@ -281,7 +281,7 @@ where
             chunks,
         };
         let state = ciborium::from_reader(reader);
-        self.0 = state.map_err(|_| "its bytes are no state of this program")?;
+        self.0 = state.map_err(|_| "its bytes are not a state of this program")?;
         Ok(())
     }
 }

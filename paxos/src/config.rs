@@ -64,14 +64,18 @@ impl Options {
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let number = || value.parse().map_err(|_| format!("`{value}` is no number"));
+        let number = || {
+            value
+                .parse()
+                .map_err(|_| format!("`{value}` is not a number"))
+        };
         match (name, value) {
             ("thrifty", "") => self.thrifty = true,
             ("phase1", _) => self.phase1 = Some(number()?),
             ("phase2", _) => self.phase2 = Some(number()?),
             _ => {
                 return Err(format!(
-                    "`{name}={value}` is no option of paxos; there are {OPTIONS}"
+                    "`{name}={value}` is not an option of paxos; choose from {OPTIONS}"
                 ));
             }
         }

@@ -187,7 +187,10 @@ impl PaxosInvariants {
         self.promise_monotone(node, instance, ballot, !changed)?;
         if all_seen {
             self.check(Property::Validity, proposed, || {
-                format!("acceptor {node} accepted for {instance} what nobody proposed: {value:?}")
+                format!(
+                    "acceptor {node} accepted for {instance} a value that was never proposed: \
+                     {value:?}"
+                )
             })?;
         }
         self.check(Property::Agreement, other.is_none(), || {
@@ -226,7 +229,7 @@ impl PaxosInvariants {
         let lost = lost.map(|(key, _)| key.clone());
         self.check(Property::Kept, lost.is_none(), || {
             let node = state.config.node();
-            format!("acceptor {node} starts without what its disk has held of key {lost:?}")
+            format!("acceptor {node} starts without its durable state of key {lost:?}")
         })
     }
 

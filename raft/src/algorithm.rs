@@ -119,7 +119,7 @@ impl Options {
             "keep_bytes" => self.keep_bytes = number()?,
             _ => {
                 return Err(alloc::format!(
-                    "`{name}` is no option of raft; there are {OPTIONS}"
+                    "`{name}` is not an option of raft; choose from {OPTIONS}"
                 ));
             }
         }

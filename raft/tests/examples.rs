@@ -139,7 +139,7 @@ fn the_longest_lease_ends_no_node_also_after_a_restart() {
     // An invalid command is rejected without a cluster.
     NODES.iter().for_each(|node| store.kill(*node));
     let longer = store.ask(&["grant", &u64::MAX.to_string()]).unwrap_err();
-    assert!(longer.contains("is no length of a lease"), "{longer}");
+    assert!(longer.contains("is not a lease duration"), "{longer}");
 }
 
 fn wait_until_empty(queue: &Processes) {

@@ -90,7 +90,7 @@ impl Options {
             ("eager", "") => self.eager = true,
             _ => {
                 return Err(format!(
-                    "`{name}={value}` is no option of threephase; there are {OPTIONS}"
+                    "`{name}={value}` is not an option of threephase; choose from {OPTIONS}"
                 ));
             }
         }

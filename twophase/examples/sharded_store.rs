@@ -121,7 +121,7 @@ impl Store {
         match self.call(Operation::Read { keys }).await? {
             Outcome::Values { items } => Ok(items),
             Outcome::Refused { reason } => Err(reason.escape_ascii().to_string().into()),
-            other => Err(format!("unexpected answer: {other:?}").into()),
+            other => Err(format!("unexpected response: {other:?}").into()),
         }
     }
 
@@ -138,7 +138,7 @@ impl Store {
             Outcome::Refused { reason } => {
                 Err(format!("nothing was changed: {}", reason.escape_ascii()).into())
             }
-            other => Err(format!("unexpected answer: {other:?}").into()),
+            other => Err(format!("unexpected response: {other:?}").into()),
         }
     }
 

@@ -152,7 +152,11 @@ impl Options {
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let number = || value.parse().map_err(|_| format!("`{value}` is no number"));
+        let number = || {
+            value
+                .parse()
+                .map_err(|_| format!("`{value}` is not a number"))
+        };
         match (name, value) {
             ("presumption", "abort") => self.presumption = Presumption::Abort,
             ("presumption", "commit") => self.presumption = Presumption::Commit,
@@ -165,7 +169,7 @@ impl Options {
             ("read-only", "off") => self.read_only = false,
             _ => {
                 return Err(format!(
-                    "`{name}={value}` is no option of twophase; there are {OPTIONS}"
+                    "`{name}={value}` is not an option of twophase; choose from {OPTIONS}"
                 ));
             }
         }

@@ -156,7 +156,7 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
             Some(name) => chosen.push(name),
             None => {
                 return Err(refusal(format!(
-                    "invalid --algorithm '{list}': `{word}` is none of {}, all{}",
+                    "invalid --algorithm '{list}': `{word}` is not one of {}, all{}",
                     names.join(", "),
                     meant(word, names.iter().copied())
                 )));

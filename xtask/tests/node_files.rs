@@ -146,7 +146,7 @@ fn a_check_names_every_problem_and_changes_nothing() {
     fs::write(cluster.file("1.toml"), bad).unwrap();
     let said = cluster.refused(&check);
     for problem in [
-        "algorithm `craft` is none of",
+        "algorithm `craft` is not one of",
         "node 3 has two [[peer]] entries",
         "is not that of the certificate in",
         &format!("cannot listen at {listen}"),

@@ -478,13 +478,16 @@ where
     fn ending(&self, locks: usize) -> Result<Ending, String> {
         let mut outcomes = self.told.values().map(|(_, outcome)| *outcome);
         let Some(first) = outcomes.next() else {
-            return Err(format!("{}: nobody was told anything", A::NAME));
+            return Err(format!("{}: no node learned an outcome", A::NAME));
         };
         if self.diverged || outcomes.any(|outcome| outcome != first) {
             return Ok(Ending::Diverged);
         }
         if self.locks() > 0 {
-            return Err(format!("{}: blocked although all is repaired", A::NAME));
+            return Err(format!(
+                "{}: still blocked after every fault was healed",
+                A::NAME
+            ));
         }
         Ok(match locks {
             0 => Ending::Ended(first),

@@ -68,7 +68,8 @@ impl Shard {
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {
-        "unchecked: no read was answered during the load; with more --keys, fewer transactions are in its way"
+        "unchecked: no read completed during the load; with more --keys, fewer transactions \
+         conflict with reads"
             .to_owned()
     })
 }

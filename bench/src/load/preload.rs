@@ -124,8 +124,9 @@ pub async fn fill<C: Caller>(
                 {
                     let bytes = keys.saturating_mul(load.workload.payload as u64) >> 20;
                     bail!(
-                        "the keys that are to be read could not be written: {now} of {keys} after {} s, and {} s is the \
-                         limit; all would be {bytes} MiB per node, so use fewer --keys or a smaller --payload",
+                        "the keys for reads could not be preloaded: {now} of {keys} after {} s, \
+                         and {} s is the limit; all would be {bytes} MiB per node, so use fewer \
+                         --keys or a smaller --payload",
                         elapsed.as_secs(),
                         PRELOAD_TIMEOUT.as_secs()
                     );

@@ -372,7 +372,7 @@ fn fault_that_was_not_injected_has_no_outage() {
         let mut report = stalled();
         let fault = &mut report.runs[0].faults[0];
         (fault.outage_ms, fault.recovery) = (None, None);
-        fault.detail = Some(format!("it never struck: {why}"));
+        fault.detail = Some(format!("it was never injected: {why}"));
         let (text, page) = (table::render(&report), html::page(&report));
         assert!(!text.contains("> 5000 ms"), "{text}");
         assert!(!page.contains("&gt; 5000 ms"), "{page}");

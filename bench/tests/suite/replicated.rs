@@ -28,12 +28,12 @@ fn keeps_every_promise<A: Algorithm>(seeds: u64) {
         FaultKind::Pause,
         FaultKind::Powerloss,
     ] {
-        assert!(sum.faults.contains_key(&kind), "{kind} never struck");
+        assert!(sum.faults.contains_key(&kind), "{kind} was never injected");
     }
     let answered = sum.operations - sum.unknown;
     assert!(
         answered > seeds * 20,
-        "few operations were answered: {answered}"
+        "too few operations completed: {answered}"
     );
     for name in [
         "ac1_agreement",

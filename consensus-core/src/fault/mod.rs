@@ -297,11 +297,12 @@ pub struct FaultSpec {
 #[non_exhaustive]
 pub enum FaultError {
     /// The first word is not a fault kind.
-    #[error("`{0}` is no kind of fault; known are {known}", known = known())]
+    #[error("`{0}` is not a kind of fault; choose from {known}", known = known())]
     UnknownKind(String),
     /// The target is neither a node ID nor a role.
     #[error(
-        "`{0}` is no target; a node's id (from 1), leader, follower, coordinator, participant or majority is one"
+        "`{0}` is not a target; write a node ID (from 1), leader, follower, coordinator, \
+         participant or majority"
     )]
     Target(String),
     /// The arguments are invalid for the kind.
@@ -316,11 +317,12 @@ pub enum FaultError {
     },
     /// An invalid duration.
     #[error(
-        "`{0}` is no time; write a number and ns, us, ms, s, min or h, such as `150ms` or `1.5s`"
+        "`{0}` is not a duration; write a number and ns, us, ms, s, min or h, such as `150ms` or \
+         `1.5s`"
     )]
     Duration(String),
     /// An invalid rate.
-    #[error("`{0}` is no share; write `5%` or `0.05`, from 0 to all")]
+    #[error("`{0}` is not a fraction; write `5%` or `0.05`, between 0% and 100%")]
     Rate(String),
 }
 
@@ -479,17 +481,17 @@ mod tests {
             assert!(error.contains(part), "{text}: {error}");
         };
         says("explode:2", "known are drop, dup");
-        says("kill:0@3s", "`0` is no target");
+        says("kill:0@3s", "`0` is not a target");
         says("kill@3s", "write `kill:leader@3s`");
-        says("kill:leader@3", "`3` is no time");
-        says("kill:leader@3d", "`3d` is no time");
+        says("kill:leader@3", "`3` is not a duration");
+        says("kill:leader@3d", "`3d` is not a duration");
         says("cut:1", "write `cut:1-2`");
         says("cut:2-2", "write `cut:1-2`");
-        says("drop:120%", "from 0 to all");
-        says("drop", "is no share");
+        says("drop:120%", "between 0% and 100%");
+        says("drop", "is not a fraction");
         says("rot:2/side", "hardstate");
         says("powerloss:2", "write `powerloss@3s`");
-        says("eio:2@0", "`0` is no time");
+        says("eio:2@0", "`0` is not a duration");
         says("slow:2×0", "write `slow:2×10`");
         says("add:leader@2s", "write `add:4@2s`");
     }

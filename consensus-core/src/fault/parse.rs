@@ -99,7 +99,9 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
                 _ => return Err(misfit("slow:2×10")),
             },
         },
-        FaultKind::Skew => skew(text).ok_or_else(|| misfit("skew:2+50ms (gained a second)"))??,
+        FaultKind::Skew => {
+            skew(text).ok_or_else(|| misfit("skew:2+50ms (gained per second)"))??
+        }
         FaultKind::Torn => Fault::Torn(target("torn:2")?),
         FaultKind::Lost => Fault::Lost(target("lost:2")?),
         FaultKind::Rot => {

@@ -68,7 +68,7 @@ impl<S> Shared<S> {
     pub fn look<T>(&self, read: impl FnOnce(&S) -> T) -> T {
         let state = self.state.read().ok();
         let Some(state) = state.filter(|_| !self.is_half_restored.load(Relaxed)) else {
-            panic!("its node has ended, and the state may be half changed");
+            panic!("its node has stopped, and the state may be partly updated");
         };
         read(&state)
     }
@@ -168,7 +168,7 @@ mod tests {
 
     /// Regression: the store has cleared itself by then, and appeared to have no keys.
     #[test]
-    #[should_panic(expected = "half changed")]
+    #[should_panic(expected = "partly updated")]
     fn a_state_that_has_refused_a_snapshot_is_not_shown() {
         let state = Shared::new(KeyValue::default());
         let damaged = [Bytes::from_static(&[0xff])];

@@ -34,8 +34,8 @@ pub enum TimeoutsError {
     /// The new timeouts are shorter, and a leader that serves reads from a lease depends on the old
     /// ones. It could return stale values if another node were elected before its lease expires.
     #[error(
-        "{option} {now:?} cannot become {wanted:?} in a group whose leader may answer reads from a lease: switch leases \
-         off at all nodes first"
+        "{option} {now:?} cannot become {wanted:?} in a group whose leader may serve reads from a \
+         lease: switch leases off at all nodes first"
     )]
     Shorter {
         /// The name of the option.

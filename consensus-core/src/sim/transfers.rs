@@ -304,7 +304,7 @@ impl Workload for Transfers {
             return Err(broken("no_lock_without_transaction", detail));
         }
         if self.audits.len() < self.nodes.len() {
-            let detail = format!("only {} nodes say what they hold", self.audits.len());
+            let detail = format!("only {} nodes report their accounts", self.audits.len());
             return Err(broken("accounts", detail));
         }
         for (number, transfer) in self.transfers.iter().enumerate() {

@@ -209,8 +209,9 @@ impl Workload for KeyValue {
             return Err(Violation {
                 property: "linearizability",
                 detail: format!(
-                    "client {} asks for {:?}, and its answer is no result of a key-value operation; a state machine \
-                     with commands of its own is tested by `run_machine`",
+                    "client {} asks for {:?}, and its response is not the result of a key-value \
+                     operation; a state machine with commands of its own is tested by \
+                     `run_machine`",
                     entry.client, entry.operation
                 ),
             });

@@ -20,7 +20,8 @@ pub(crate) fn lease(seconds: &str) -> Anything<Duration> {
     match seconds.parse() {
         Ok(seconds) if seconds <= longest => Ok(Duration::from_secs(seconds)),
         _ => Err(format!(
-            "`{seconds}` is no length of a lease; write whole seconds, at most {longest}, which never end"
+            "`{seconds}` is not a lease duration; write whole seconds, at most {longest}, which \
+             never expires"
         )
         .into()),
     }
@@ -34,8 +35,8 @@ pub(crate) async fn query(client: &Client, operation: &Operation) -> Anything<Ou
 
 fn decode_outcome(response: Bytes) -> Anything<Outcome> {
     match Outcome::decode(response)? {
-        Outcome::NoSession {} => Err("no such session: it is over".into()),
-        Outcome::Malformed {} => Err("the service does not understand".into()),
+        Outcome::NoSession {} => Err("no such session: it has expired or was closed".into()),
+        Outcome::Malformed {} => Err("the service cannot decode the request".into()),
         outcome => Ok(outcome),
     }
 }

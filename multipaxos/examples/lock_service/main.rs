@@ -37,17 +37,17 @@ use tokio::{sync::oneshot, time::sleep};
 
 const USAGE: &str = "usage: lock_service DIR ADDRESS,… COMMAND
   run NODE                a node in the foreground
-  hold NAME SECONDS       waits for the lock, prints `held NAME TOKEN` and holds it, with a lease of so
-                          many seconds, until its input ends
-  open SECONDS            prints a session, whose lease has begun
-  keep SESSION            lets the lease begin anew
-  close SESSION           gives back everything it holds
+  hold NAME SECONDS       waits for the lock, prints `held NAME TOKEN` and holds it, with a lease of
+                          SECONDS, until standard input is closed
+  open SECONDS            opens a session, starts its lease and prints its ID
+  keep SESSION            renews the lease
+  close SESSION           releases all its locks
   lock SESSION NAME       prints the token; or `waiting`, and how many come before it
-  try-lock SESSION NAME   prints the token; fails when somebody has the lock
-  release SESSION NAME    lets the lock go, or waits no longer
+  try-lock SESSION NAME   prints the token; fails if the lock is held
+  release SESSION NAME    releases the lock, or stops waiting for it
   check NAME TOKEN        fails unless the token is that of the lock's holder
   holder NAME             prints the session that has the lock: `close` it if its client is lost
-  watch PREFIX            prints what becomes of locks from now on
+  watch PREFIX            prints every change of a lock from now on
   raise                   after a restore from a backup, before any client uses the service: new tokens
                           are higher than those that the old cluster gave after the backup";
 
@@ -197,10 +197,10 @@ async fn watch(client: &Client, prefix: &str) -> Anything<()> {
                 }
             }
             Outcome::Forgotten { until } => {
-                println!("missed what happened until {until}");
+                println!("missed the events up to {until}");
                 after = until;
             }
-            _ => return Err("the service tells no events".into()),
+            _ => return Err("the service returned no events".into()),
         }
         sleep(LOOK).await;
     }

@@ -86,7 +86,7 @@ fn benchmarks_are_not_part_of_the_server() {
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("\"raft\"", "\"echo\"")).unwrap();
     for (line, expected) in [
-        ("node --config cluster/node-1.toml", "`echo` is none of"),
+        ("node --config cluster/node-1.toml", "`echo` is not one of"),
         ("cluster", "unrecognized subcommand"),
     ] {
         let output = run(dir, line);

@@ -74,7 +74,7 @@ impl Backups {
         tokio::select! {
             biased;
             kept = self.keep_while_it_runs(from) => kept,
-            () = self.node_ended() => Err(BackupError::NotKept("the node has ended".into())),
+            () = self.node_ended() => Err(BackupError::NotKept("the node has stopped".into())),
         }
     }
 

@@ -29,17 +29,17 @@ const USAGE: &str = "usage: config_store DIR ADDRESS,… COMMAND
   run NODE                     a node in the foreground
   put KEY VALUE [LEASE]        prints the revision; without LEASE the key stays until it is deleted
   get KEY                      prints revision and value
-  cas KEY REVISION VALUE       like `put` without LEASE, if the key still has that revision (0: is not there)
+  cas KEY REVISION VALUE       like `put` without LEASE, if the key still has that revision (0: absent)
   delete KEY
   txn PART…                    all or nothing, at one revision; a PART is one of
-    if KEY REVISION              only if the key still has that revision (0: is not there)
+    if KEY REVISION              only if the key still has that revision (0: absent)
     put KEY VALUE
     delete KEY
-    lease LEASE                  for all that is written
+    lease LEASE                  applies to every key that is written
   list PREFIX
   watch PREFIX                 prints every change from now on
   grant SECONDS                prints a lease
-  keep LEASE                   lets a lease begin anew";
+  keep LEASE                   renews a lease";
 
 /// How often the leader logs the elapsed time.
 const TICK: Duration = Duration::from_millis(100);
@@ -107,7 +107,8 @@ fn milliseconds(seconds: &str) -> Result<u64, Box<dyn Error>> {
     match seconds.parse::<u64>() {
         Ok(seconds) if seconds <= longest => Ok(seconds * 1000),
         _ => Err(format!(
-            "`{seconds}` is no length of a lease; write whole seconds, at most {longest}, which never end"
+            "`{seconds}` is not a lease duration; write whole seconds, at most {longest}, which \
+             never expires"
         )
         .into()),
     }
@@ -197,8 +198,8 @@ fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
             };
             return Err(format!("nothing is changed: `{key}` {is}").into());
         }
-        Outcome::Forgotten { .. } => return Err("the changes asked for are forgotten".into()),
-        Outcome::Malformed {} => return Err("the store does not understand".into()),
+        Outcome::Forgotten { .. } => return Err("the requested changes were compacted".into()),
+        Outcome::Malformed {} => return Err("the store cannot decode the request".into()),
     }
     Ok(())
 }

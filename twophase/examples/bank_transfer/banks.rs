@@ -50,7 +50,7 @@ impl postgres::Perform for Bank {
         client: &tokio_postgres::Client,
         work: Bytes,
     ) -> Result<(), postgres::Refusal> {
-        let Account { name, amount } = Account::read(&work).ok_or("this is no payment")?;
+        let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
         let insert = "INSERT INTO payment VALUES ($1, $2) ON CONFLICT DO NOTHING";
         if client.execute(insert, &[&name, &amount]).await? == 0 {
             let paid = "SELECT amount FROM payment WHERE name = $1";
@@ -144,7 +144,7 @@ mod with_mysql {
 
     impl Perform for Bank {
         async fn perform(&self, connection: &mut Conn, work: Bytes) -> Result<(), Refusal> {
-            let Account { name, amount } = Account::read(&work).ok_or("this is no payment")?;
+            let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
             let insert = "INSERT INTO payment VALUES (?, ?)";
             match connection.exec_drop(insert, (name, amount)).await {
                 Err(Error::Server(said)) if said.code == DUPLICATE => {

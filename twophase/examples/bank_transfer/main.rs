@@ -53,9 +53,9 @@ const USAGE: &str = "usage: bank_transfer DIR ADDRESS,ADDRESS,ADDRESS COMMAND
   run NODE DATABASE   a participant, 2 or 3, with its database: \"host=… user=… dbname=…\"
                       (PostgreSQL) or mysql://user:password@host:3306/database (MariaDB, MySQL)
   pay NAME AMOUNT     from the bank of node 2 to that of node 3
-  in-doubt NODE       what that node is in doubt about, and whose word would end it
+  in-doubt NODE       lists the node's in-doubt transactions, and the nodes that they wait for
   settle NODE TRANSACTION commit|abort
-                      an operator's word, for that node alone: a wrong one is reported as damage";
+                      a heuristic decision, for that node alone: a wrong one is reported as damage";
 
 const COORDINATOR: NodeId = NodeId(1);
 const PAYS: NodeId = NodeId(2);
@@ -104,7 +104,7 @@ async fn execute(words: &[&str]) -> Anything<()> {
     };
     let addresses = addresses.split(',').map(|address| {
         let parsed = address.parse();
-        parsed.map_err(|_| format!("`{address}` is no address such as 127.0.0.1:7001"))
+        parsed.map_err(|_| format!("`{address}` is not an address such as 127.0.0.1:7001"))
     });
     let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
     let cluster = Cluster {
@@ -132,14 +132,14 @@ async fn execute(words: &[&str]) -> Anything<()> {
 fn participant(text: &str) -> Anything<NodeId> {
     match text.parse().map(NodeId) {
         Ok(node @ (PAYS | IS_PAID)) => Ok(node),
-        _ => Err(format!("`{text}` is no participant: 2 and 3 are").into()),
+        _ => Err(format!("`{text}` is not a participant: write 2 or 3").into()),
     }
 }
 
 fn money(text: &str) -> Anything<i64> {
     match text.parse() {
         Ok(amount @ 1..) => Ok(amount),
-        _ => Err(format!("`{text}` is no amount: a whole number above zero is").into()),
+        _ => Err(format!("`{text}` is not an amount: write a whole number above zero").into()),
     }
 }
 
@@ -153,14 +153,14 @@ fn transaction_of(text: &str) -> Anything<Transaction> {
             sequence,
         });
     }
-    Err(format!("`{text}` is no transaction such as 1:1:7").into())
+    Err(format!("`{text}` is not a transaction ID such as 1:1:7").into())
 }
 
 fn outcome_of(text: &str) -> Anything<Outcome> {
     match text {
         "commit" => Ok(Outcome::Commit),
         "abort" => Ok(Outcome::Abort),
-        _ => Err(format!("`{text}` is no outcome: commit and abort are").into()),
+        _ => Err(format!("`{text}` is not an outcome: write commit or abort").into()),
     }
 }
 
@@ -237,8 +237,8 @@ async fn pay(transactions: &Transactions, name: &str, amount: i64) -> Anything<(
     // An earlier attempt whose response was lost may even have caused this abort, because it holds
     // its locks until it finishes.
     Err(format!(
-        "this attempt has paid nothing ({reason}), an earlier one may have: \
-         ask for the same payment again until it is paid"
+        "this attempt has paid nothing ({reason}), an earlier one may have: retry the same payment \
+         until it is paid"
     )
     .into())
 }
@@ -246,7 +246,9 @@ async fn pay(transactions: &Transactions, name: &str, amount: i64) -> Anything<(
 async fn in_doubt(transactions: &Transactions, node: NodeId) -> Anything<()> {
     for (transaction, waiting_for) in transactions.in_doubt(node).await? {
         if waiting_for.is_empty() {
-            println!("{transaction} needs an operator: its node says on standard error what to do");
+            println!(
+                "{transaction} needs an operator: its node prints the remedy on standard error"
+            );
             continue;
         }
         let name = |node: &NodeId| match *node {

@@ -36,7 +36,7 @@ impl Steps {
         }
         let process = process
             .parse()
-            .map_err(|_| format!("`{process}` is no process"))?;
+            .map_err(|_| format!("`{process}` is not a process ID"))?;
         Ok(Self {
             kill_at: Some((step.to_owned(), process)),
             once: env::var_os("KILL_ONCE").map(PathBuf::from),

@@ -51,9 +51,11 @@ pub(crate) struct Database<D: Dialect> {
 
 /// The advice for an incomplete wrapper. Programs written for release 0.1.0 compile without these
 /// methods.
-const INCOMPLETE_WRAPPER: &str = "transactions are carried out, but this program has a `Resource` of its own around the database that does \
-     not pass on every method. It needs `checkpoint`, `restore`, `unsettled`, `settle` and `forbids_downgrade`: without them \
-     a failover can undo payments in this database alone, and nothing lists them";
+const INCOMPLETE_WRAPPER: &str = "\
+     transactions are executed, but this program wraps the database in its own `Resource`, which \
+     does not forward every method. It needs `checkpoint`, `restore`, `unsettled`, `settle` and \
+     `forbids_downgrade`: without them a failover can undo payments in this database alone, and \
+     nothing lists them";
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -86,7 +88,7 @@ impl<D: Dialect> Database<D> {
     /// Why pending work currently cannot make progress.
     pub(crate) fn failure(&self) -> Option<String> {
         if self.has_panicked.load(SeqCst) {
-            return Some("the participant has stopped by a panic: restart its node".into());
+            return Some("the participant has panicked: restart its node".into());
         }
         lock(&self.failure).clone()
     }
@@ -238,7 +240,8 @@ impl<D: Dialect> Database<D> {
             Err(_) => {
                 self.close_idle(asked);
                 return no(format!(
-                    "no connection within {wait:?}: all are in use, or the database does not answer"
+                    "no connection within {wait:?}: all are in use, or the database does not \
+                     respond"
                 )
                 .as_str());
             }
@@ -395,7 +398,7 @@ impl<D: Dialect> Database<D> {
         let found = match listed.iter().any(|(listed, _)| listed == name) {
             false => Ok(false),
             true if self.dialect.markers(session).await?.is_none() => {
-                Err("its answer was lost, and with it the only proof of its outcome".into())
+                Err("its response was lost, and with it the only proof of its outcome".into())
             }
             true => self.dialect.settle(session).await?.map_or(Ok(true), Err),
         };

@@ -251,7 +251,7 @@ pub(crate) enum Preparation {
     /// Prepared, but the server could not confirm the configured durability, for the given reason.
     #[cfg_attr(
         not(feature = "postgres"),
-        expect(dead_code, reason = "MariaDB and MySQL confirm it or refuse")
+        expect(dead_code, reason = "MariaDB and MySQL confirm it or return an error")
     )]
     Unconfirmed(String),
     /// The transaction could not be prepared and was rolled back, for the given reason.
@@ -266,7 +266,7 @@ pub(crate) enum Finish {
     /// Applied, but the server could not confirm the configured durability, for the given reason.
     #[cfg_attr(
         not(feature = "postgres"),
-        expect(dead_code, reason = "MariaDB and MySQL confirm it or refuse")
+        expect(dead_code, reason = "MariaDB and MySQL confirm it or return an error")
     )]
     Unconfirmed(String),
     /// No transaction is prepared under this name. This does not prove either outcome.
@@ -306,7 +306,7 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// How the work limit is configured, for the timeout message.
-    const WORK: &str = "twice the time-out of a statement";
+    const WORK: &str = "twice the statement timeout";
 
     /// The name of the first setting below one millisecond, if any. Without a statement timeout the
     /// database may never respond, and without surveys no discrepancy is reported.

@@ -79,9 +79,9 @@ impl fmt::Display for Discrepancy {
                  the database, then settle it as committed"
             }
             Self::LostAndOlder => {
-                "was committed, but the server that has taken over does not have it, nor perhaps older ones, \
-                 which this participant no longer remembers; compare the databases, do again what is missing, \
-                 then settle it as committed"
+                "was committed, but the server that has taken over does not have it, nor perhaps \
+                 older ones, which this participant no longer remembers; compare the databases, \
+                 redo the missing work, then settle it as committed"
             }
             Self::Committed => {
                 "to be aborted, but was committed in the database by hand; undo its work there, then settle \
@@ -93,8 +93,8 @@ impl fmt::Display for Discrepancy {
                  there, then settle it as aborted"
             }
             Self::Forgotten => {
-                "prepared, but so old that it may have been committed before a fail-over; compare with the \
-                 other participants, then settle it as they have"
+                "prepared, but so old that it may have been committed before a failover; compare \
+                 with the other participants, then settle it as they have"
             }
             Self::Unproven => {
                 "to be committed, and so old that the server no longer says whether it was; look for its work in \

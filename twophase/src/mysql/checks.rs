@@ -59,12 +59,12 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
         return refuse(flush, setting(flush), because, "1");
     }
     if setting("log_bin") == "ON" && setting("sync_binlog") != "1" {
-        let because = "so a crash can part its binary log from its tables";
+        let because = "so a crash can leave its binary log inconsistent with its tables";
         return refuse("sync_binlog", setting("sync_binlog"), because, "1");
     }
     let legacy = "legacy_xa_rollback_at_disconnect";
     if setting(legacy) == "ON" {
-        let because = "so a lost connection rolls back what is prepared";
+        let because = "so a lost connection rolls back its prepared transaction";
         return refuse(legacy, "ON", because, "OFF");
     }
     // MySQL has further values, and its replicas also report ON.

@@ -51,9 +51,10 @@ const DETACHES_WITHIN: Duration = Duration::from_millis(250);
 
 const STILL_ENDS: &str = "the connection that has prepared the transaction has not ended";
 
-const VANISHED: &str = "the server has answered that the transaction is committed, and its row of \
-    atomic_commit_outcome is not there: a proxy has reset the connection that prepared it, and a restart of \
-    the server brings it back";
+const VANISHED: &str = "\
+     the server reported the transaction as committed, but its row in atomic_commit_outcome is \
+     missing: a proxy has reset the connection that prepared it, and a restart of the server \
+     brings it back";
 
 /// A MariaDB or MySQL server.
 ///

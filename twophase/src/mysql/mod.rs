@@ -209,7 +209,7 @@ pub enum MysqlError {
     #[error("the database cannot be used: {}", describe_error(.0))]
     Database(#[from] mysql_async::Error),
     /// The database did not respond within twice the statement timeout.
-    #[error("the database does not answer")]
+    #[error("the database does not respond")]
     Silent,
     /// The connection names no database.
     #[error(
@@ -265,8 +265,9 @@ pub enum MysqlError {
     },
     /// The database has tables whose changes cannot be rolled back.
     #[error(
-        "these tables cannot take part in a transaction, for their engine has none: {0}. \
-         ALTER TABLE … ENGINE = InnoDB, or move them to a database of their own"
+        "these tables cannot take part in a transaction, because their storage engine is not \
+         transactional: {0}. ALTER TABLE … ENGINE = InnoDB, or move them to a database of their \
+         own"
     )]
     NotTransactional(String),
     /// The server does not count the rows that a connection writes.

@@ -196,12 +196,12 @@ pub enum PostgresError {
     #[error("the database cannot be used: {}", describe_error(.0))]
     Database(#[from] tokio_postgres::Error),
     /// The database did not respond within twice the statement timeout.
-    #[error("the database does not answer")]
+    #[error("the database does not respond")]
     Silent,
     /// The server has prepared transactions disabled.
     #[error(
         "the server prepares no transactions: set max_prepared_transactions in its postgresql.conf \
-         to at least the number of transactions that may be under way, and restart it"
+         to at least the number of transactions that may be in flight, and restart it"
     )]
     PreparesNothing,
     /// The server does not flush its writes to disk.
@@ -232,15 +232,16 @@ pub enum PostgresError {
     /// This participant previously ran under this node ID, and is now started without one or with
     /// another.
     #[error(
-        "this participant was started as node {0} before, and would not know what it has prepared and committed then: start \
-         it by `start_as` as that node again"
+        "this participant was started as node {0} before, and would not recognize the transactions \
+         that it prepared and committed then: start it by `start_as` as that node again"
     )]
     StartedAs(NodeId),
     /// The server is a former primary that came back after a failover, or runs from an older copy
     /// of its files. It is used once it has been the only responding server for this long.
     #[error(
-        "the server was replaced by another at a failover: stop it, and let it follow the new one. If there is none any more, \
-         this one is used when only it has answered for {0:?}"
+        "the server was replaced by another at a failover: stop it, and let it follow the new one. \
+         If the new one is gone, this one is used once it has been the only one to respond for \
+         {0:?}"
     )]
     Replaced(Duration),
     /// The role has lost its privileges on the table that proves its commits, or no longer has that

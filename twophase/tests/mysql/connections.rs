@@ -76,7 +76,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     assert!(participant.is_silent().await);
     stall.send(()).unwrap();
     let rejected = words(participant.prepare(5, &insert(5)).await);
-    assert!(rejected.contains("does not answer"), "{rejected}");
+    assert!(rejected.contains("does not respond"), "{rejected}");
     assert_eq!(participant.prepare(6, &insert(6)).await, YES);
     for sequence in [4, 6] {
         participant.end(commit(sequence)).await;

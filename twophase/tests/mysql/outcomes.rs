@@ -60,7 +60,7 @@ pub(crate) async fn a_commit_without_its_row_is_not_done() {
     .await;
     if !is_there {
         let failure = watch.failure().unwrap();
-        assert!(failure.contains("is not there"), "{failure}");
+        assert!(failure.contains("is missing"), "{failure}");
         server.kill();
         server.restart().await;
     }

@@ -67,14 +67,20 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
         }
     });
     let rejected = rejected.await;
-    assert!(rejected.contains("engine has none: log"), "{rejected}");
+    assert!(
+        rejected.contains("engine is not transactional: log"),
+        "{rejected}"
+    );
     // A prepared transaction is not kept waiting, not even by a restart.
     drop(participant);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, [t(1)]);
     sequence += 1;
     let rejected = words(participant.prepare(sequence, &insert(sequence)).await);
-    assert!(rejected.contains("engine has none: log"), "{rejected}");
+    assert!(
+        rejected.contains("engine is not transactional: log"),
+        "{rejected}"
+    );
     participant.end(commit(1)).await;
     server.run("DROP TABLE bank.log").await;
     until("there is new work", async || {

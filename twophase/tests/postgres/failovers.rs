@@ -119,11 +119,11 @@ impl Bank<Pair, Pair> {
             1 | 7 | 9 => (Victim::Server(IS_PAID), "servers"),
             _ if (which / 10).is_multiple_of(2) => {
                 self.pays.fail_over().await;
-                return "synchronous fail-overs";
+                return "synchronous failovers";
             }
             _ => {
                 self.is_paid.fail_over().await;
-                return "asynchronous fail-overs";
+                return "asynchronous failovers";
             }
         };
         self.kill(victim);
@@ -413,7 +413,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     }
     stall.send(()).unwrap();
     let rejected = words(participant.prepare(4, INSERT).await);
-    assert!(rejected.contains("does not answer"), "{rejected}");
+    assert!(rejected.contains("does not respond"), "{rejected}");
     assert_eq!(participant.prepare(5, INSERT).await, YES);
 }
 
@@ -450,8 +450,8 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     }
     assert_eq!(bank.in_doubt(PAYS), BTreeSet::new());
     println!(
-        "{} payments; struck: {strikes:?}; lost by asynchronous fail-overs and listed: {}; sums conserved, \
-         nothing left prepared",
+        "{} payments; faults: {strikes:?}; lost by asynchronous failovers and listed: {}; sums \
+         conserved, nothing left prepared",
         paying.ended,
         lost.len()
     );

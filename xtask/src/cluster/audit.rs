@@ -63,8 +63,8 @@ impl Audit {
     pub(super) fn uncompared(&self, nodes: u16) -> Option<String> {
         match &self.holdings[..] {
             [only] if nodes > 1 && self.silent.is_empty() => Some(format!(
-                "unread: at the end only node {} was running of those with accounts, so these were compared with what clients \
-                 were told, and with no other node",
+                "unread: at the end only node {} was running of those with accounts, so these were \
+                 compared with the clients' results, and with no other node",
                 only.node
             )),
             _ => None,
@@ -221,12 +221,12 @@ fn unfinished(audit: &Audit) -> Option<String> {
     if !silent.is_empty() {
         let silent: Vec<_> = silent.iter().map(ToString::to_string).collect();
         return Some(format!(
-            "unchecked: node {} runs, and does not say what it holds",
+            "unchecked: node {} runs, and does not report its accounts",
             silent.join(" and node ")
         ));
     }
     if holdings.is_empty() {
-        return Some("unchecked: no node says what it holds".to_owned());
+        return Some("unchecked: no node reports its accounts".to_owned());
     }
     let stuck = holdings.iter().find(|holdings| holdings.prepared > 0)?;
     had.map(|had| {
@@ -411,7 +411,7 @@ mod tests {
         assert!(!check.ok && !check.is_broken(), "{check:?}");
         assert_eq!(
             check.detail,
-            "unchecked: node 2 runs, and does not say what it holds"
+            "unchecked: node 2 runs, and does not report its accounts"
         );
     }
 

@@ -35,7 +35,8 @@ impl Links {
             if key == "planet" {
                 if value != AWS5 {
                     return Err(wrong(format!(
-                        "planet `{value}` is not known; aws5 is, and --regions reads others"
+                        "planet `{value}` is unknown; use aws5, or read other regions with \
+                         --regions"
                     )));
                 }
                 add_delays(&mut links, regions.insert(Regions::aws5()))
@@ -46,7 +47,7 @@ impl Links {
                 }
             } else {
                 return Err(wrong(format!(
-                    "`{part}` is none of {}, planet=aws5",
+                    "`{part}` is not one of {}, planet=aws5",
                     KEYS.map(|key| format!("{key}=")).join(", ")
                 )));
             }
@@ -220,7 +221,7 @@ mod tests {
         for (spec, nodes, why) in [
             ("planet=aws5", 6, "has 5 sites"),
             ("planet=mars", 3, "planet `mars`"),
-            ("cut=2", 3, "`cut=2` is none of"),
+            ("cut=2", 3, "`cut=2` is not one of"),
             ("delay", 3, "invalid --link 'delay'"),
             ("delay=soon", 3, "soon"),
             ("loss=200%", 3, "200%"),

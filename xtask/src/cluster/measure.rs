@@ -253,7 +253,7 @@ async fn judge(
 /// Preloads the keys that will be read, and shows progress.
 async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
     let keys = load.workload.keys;
-    let mut progress = Progress::new(format!("{title}, writing what is read"), keys, "keys");
+    let mut progress = Progress::new(format!("{title}, preloading keys"), keys, "keys");
     let began = Instant::now();
     load::fill(load, &mut |written| progress.at(written, "")).await?;
     progress.end(&format!(
@@ -272,7 +272,7 @@ async fn read_written(
     let (mut progress, began) = (None::<Progress>, Instant::now());
     let mut at = |key: usize, keys: usize| {
         if began.elapsed() > QUICK {
-            let what = || format!("{title}, reading what was written");
+            let what = || format!("{title}, reading the keys back");
             let progress =
                 progress.get_or_insert_with(|| Progress::new(what(), keys as u64, "keys"));
             progress.at(key as u64, "");

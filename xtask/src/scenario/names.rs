@@ -37,7 +37,7 @@ fn resolve(line: &str, names: &[&str]) -> Result<String, String> {
                 none if none.is_empty() => format!("; {OTHERS}"),
                 meant => meant,
             };
-            format!("`{word}` is no algorithm; there are {all}{more}")
+            format!("`{word}` is not an algorithm; choose from {all}{more}")
         })
     };
     let words: Vec<&str> = step.split_whitespace().collect();

@@ -130,7 +130,7 @@ fn algorithms_are_known_as_people_write_them() {
     for (line, says) in [
         (
             "on rfat expect leader a",
-            ":3: `on rfat expect leader a`: `rfat` is no algorithm",
+            ":3: `on rfat expect leader a`: `rfat` is not an algorithm",
         ),
         (
             "algorithm zab",

@@ -130,18 +130,18 @@ impl Run {
     /// Why the run proves nothing, if that is so.
     pub(crate) fn shows_nothing(&self) -> Option<&'static str> {
         if self.operations == 0 {
-            return Some("no operation was answered");
+            return Some("no operation completed");
         }
         let judged = self.checks.values().any(|times| *times > 0);
         // A run that ended with a violation has been checked, whatever the counters say.
         let found = !self.violations.is_empty() || !self.expected.is_empty();
-        (!judged && !found).then_some("no property was judged")
+        (!judged && !found).then_some("no property was checked")
     }
 
     /// The summary in one line.
     pub(crate) fn summary(&self) -> String {
         let mut summary = format!(
-            "{} seeds, {} events ({:.0} a second), {} operations, {}",
+            "{} seeds, {} events ({:.0} per second), {} operations, {}",
             self.seeds,
             self.events,
             self.events_per_second,
@@ -154,11 +154,11 @@ impl Run {
         );
         let idle = self.never_judged();
         if !idle.is_empty() {
-            summary.push_str(&format!("; never judged: {}", idle.join(", ")));
+            summary.push_str(&format!("; never checked: {}", idle.join(", ")));
         }
         let idle = self.never_struck();
         if !idle.is_empty() {
-            summary.push_str(&format!("; never struck: {}", idle.join(", ")));
+            summary.push_str(&format!("; never injected: {}", idle.join(", ")));
         }
         if self.assumptions == Assumptions::Outside {
             let diverged = self.expected.len();
@@ -191,8 +191,8 @@ impl fmt::Display for Run {
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
         let mut struck = self.faults.clone();
         struck.retain(|_, times| *times > 0);
-        writeln!(f, "  faults that struck  {}", counts(&struck))?;
-        writeln!(f, "  properties judged  {}", counts(&self.checks))?;
+        writeln!(f, "  faults injected  {}", counts(&struck))?;
+        writeln!(f, "  properties checked  {}", counts(&self.checks))?;
         if !self.operator.is_empty() {
             writeln!(f, "  operator  {}", counts(&self.operator))?;
         }

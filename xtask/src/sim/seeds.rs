@@ -235,8 +235,8 @@ mod tests {
         };
         let some = run(&[FaultKind::Kill]);
         assert_eq!(some.never_struck(), ["wipe"]);
-        assert!(some.summary().contains("never struck: wipe"));
-        assert!(some.to_string().contains("faults that struck  kill 3\n"));
+        assert!(some.summary().contains("never injected: wipe"));
+        assert!(some.to_string().contains("faults injected  kill 3\n"));
         assert!(!some.is_without_faults() && run(&[]).is_without_faults());
         let none_asked_for =
             Tally::default().finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new());

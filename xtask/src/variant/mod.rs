@@ -86,7 +86,10 @@ fn parse_one(word: &str, names: &[&'static str], defaults: Defaults) -> Result<V
     }
     let Some(algorithm) = algorithms::known(name.trim(), names) else {
         let meant = algorithms::meant(name, names.iter().copied());
-        return Err(format!("`{name}` is none of {}{meant}", names.join(", ")));
+        return Err(format!(
+            "`{name}` is not one of {}{meant}",
+            names.join(", ")
+        ));
     };
     let mut options = Options::new();
     for pair in given.split_terminator('+') {

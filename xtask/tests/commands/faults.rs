@@ -61,7 +61,7 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
     assert!(!reasons.contains("broke off"), "{reasons}");
     assert_eq!(run["faults"][2]["node"], 2, "{run}");
     for node in [1, 2] {
-        let never = format!("never struck: node {node} synced too rarely");
+        let never = format!("never injected: node {node} synced too rarely");
         assert!(reasons.contains(&never), "{reasons}");
     }
 }
@@ -76,7 +76,10 @@ fn a_fault_whose_target_is_down_has_no_outage() {
     let run = run_of(&output);
     let again = &run["faults"][1];
     let detail = again["detail"].as_str();
-    assert_eq!(detail, Some("it never struck: its target did not run"));
+    assert_eq!(
+        detail,
+        Some("it was never injected: its target did not run")
+    );
     assert!(again["outage_ms"].is_null(), "{again}");
 }
 
@@ -101,10 +104,10 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
     for never in [
         "node 1 was stopped before",
         "node 2 synced too rarely",
-        "node 3 ended before it told",
+        "node 3 exited before it reported",
     ] {
         assert!(
-            reasons.contains(&format!("never struck: {never}")),
+            reasons.contains(&format!("never injected: {never}")),
             "{reasons}"
         );
     }

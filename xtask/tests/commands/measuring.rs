@@ -96,7 +96,7 @@ fn disk_fault_that_never_took_effect_shows_nothing() {
         let run = run_of(&output);
         assert_eq!(run["verdict"]["valid"], false, "{run}");
         let reasons = run["verdict"]["reasons"].to_string();
-        assert!(reasons.contains("never struck: node 2"), "{reasons}");
+        assert!(reasons.contains("never injected: node 2"), "{reasons}");
     }
 }
 

@@ -149,7 +149,7 @@ fn assert_readmitted(flags: &str) {
     let mut output = cluster(2);
     for seconds in [10, 40] {
         let said = text(&output.stderr);
-        if ["never struck", "nothing was done"]
+        if ["never injected", "nothing was done"]
             .iter()
             .any(|it| said.contains(it))
         {

@@ -47,7 +47,7 @@ fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
     let text = text.replace("[identity]\n", "[identity]\nrevoked = \"revoked.pem\"\n");
     fs::write(&file, text).unwrap();
     cluster.hang_up();
-    cluster.until_logged(1, "and the revoked ones are refused");
+    cluster.until_logged(1, "and revoked certificates are rejected");
     let until = Instant::now() + PATIENCE;
     while directory.run(&stolen).status.success() {
         assert!(Instant::now() < until, "the old key is still taken");

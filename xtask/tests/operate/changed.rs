@@ -28,7 +28,7 @@ fn a_raised_number_of_groups_is_rejected_and_the_old_one_finds_the_keys() {
     cluster.kill();
     change(&cluster.dir, 3, "groups = 2", "groups = 3");
     let said = directory.ended(2, &NODE);
-    assert!(said.contains("founded with groups = 2"), "{said}");
+    assert!(said.contains("created with groups = 2"), "{said}");
     change(&cluster.dir, 3, "groups = 3", "groups = 2");
     for node in 1..=3 {
         cluster.start_node(node, Path::new(crate::program()));
@@ -76,8 +76,8 @@ async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)
 #[tokio::test]
 async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
     let algorithm = ("\"raft\"", "\"multipaxos\"", "belongs to a node of raft");
-    let fewer = ("groups = 3", "groups = 2", "founded with groups = 3");
-    let one = ("groups = 3", "groups = 1", "founded with groups = 3");
+    let fewer = ("groups = 3", "groups = 2", "created with groups = 3");
+    let one = ("groups = 3", "groups = 1", "created with groups = 3");
     let most = ("groups = 3", "groups = 4294967295", "65535 at most");
     check_agrees("raft", "groups = 3", &[algorithm, fewer, one, most]).await;
 }

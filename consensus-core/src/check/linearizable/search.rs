@@ -62,7 +62,7 @@ pub(super) fn check(ops: &[Op<'_>], spec: Spec) -> Result<(), String> {
             }
         }
     }
-    Err(String::from("no order explains what the clients saw"))
+    Err(String::from("no order explains the clients' results"))
 }
 
 impl<'a> Register<'a> {

@@ -40,8 +40,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         if response.is_err() {
             tracing::error!(
                 node = self.node.0,
-                "the application panicked at a client's query, which is refused; the panic's message is on \
-                 standard error"
+                "the application panicked at a client's query, which is rejected; the panic's \
+                 message is on standard error"
             );
         }
         response.ok()

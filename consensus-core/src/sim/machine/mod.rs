@@ -310,7 +310,8 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         });
         let Some((settings, found, violation)) = smallest else {
             return format!(
-                "{text}; it does not fail each time: something depends on a clock, on chance or on the order of a hash table"
+                "{text}; it does not fail each time: something depends on a clock, on a random \
+                 number or on the order of a hash table"
             );
         };
         let faults: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();

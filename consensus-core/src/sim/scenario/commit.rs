@@ -58,7 +58,7 @@ fn outcome(word: &str) -> Result<Outcome, String> {
     match word {
         "commit" => Ok(Outcome::Commit),
         "abort" => Ok(Outcome::Abort),
-        _ => Err(format!("`{word}` is no outcome; write commit or abort")),
+        _ => Err(format!("`{word}` is not an outcome; write commit or abort")),
     }
 }
 
@@ -107,7 +107,7 @@ impl CommitWords {
             let (at, will) = part.split_once(':').unwrap_or((part, "yes"));
             if will != "later" && vote(will.as_bytes()).is_none() {
                 return Err(format!(
-                    "`{will}` is no vote; write yes, no, readonly or later"
+                    "`{will}` is not a vote; write yes, no, readonly or later"
                 ));
             }
             work.push((one(at)?, Bytes::copy_from_slice(will.as_bytes())));
@@ -119,7 +119,7 @@ impl CommitWords {
 
     fn vote(&mut self, node: &str, name: &str, word: &str) -> Result<(NodeId, Request), String> {
         let (transaction, node) = self.place(node, name)?;
-        let vote = vote(word.as_bytes()).ok_or_else(|| format!("`{word}` is no vote"))?;
+        let vote = vote(word.as_bytes()).ok_or_else(|| format!("`{word}` is not a vote"))?;
         if !matches!(vote, Vote::Yes { .. }) {
             self.locked.remove(&(transaction, node));
         }

@@ -90,7 +90,7 @@ impl fmt::Display for Transcript {
 /// or fails an expectation.
 pub fn play<A: Algorithm, W: Words<A>>(text: &str) -> Result<Transcript, ScenarioError> {
     play_with::<A, W>(text, &|_, name, _| {
-        Err(format!("`{name}` is no option here"))
+        Err(format!("`{name}` is not an option here"))
     })
 }
 

@@ -42,7 +42,7 @@ fn instance(text: &str) -> Result<Instance, String> {
                 version,
             })
         })
-        .ok_or_else(|| format!("`{text}` is no instance; write key@version"))
+        .ok_or_else(|| format!("`{text}` is not an instance; write key@version"))
 }
 
 impl RegisterWords {

@@ -79,7 +79,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
                 Err(alloc::format!("this is played on {}", A::NAME))
             }
             (None, Step::Algorithm(_)) => return Ok(()),
-            (Some(_), Step::Algorithm(_)) => Err("this stands before `nodes`".to_string()),
+            (Some(_), Step::Algorithm(_)) => Err("this step belongs before `nodes`".to_string()),
             (None, Step::Nodes { count, options }) => {
                 let set = Stage::set(count, &options, self.configure, line, self.watch.take());
                 set.map(|stage| self.stage = Some(stage))

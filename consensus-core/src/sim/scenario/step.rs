@@ -175,7 +175,7 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
         ["nodes", count, options @ ..] => Step::Nodes {
             count: count
                 .parse()
-                .map_err(|_| format!("`{count}` is no number of nodes"))?,
+                .map_err(|_| format!("`{count}` is not a number of nodes"))?,
             options: options
                 .iter()
                 .map(|option| option_of(option))
@@ -229,7 +229,7 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
             one(node)?,
             record
                 .parse()
-                .map_err(|_| format!("`{record}` is no number of a record"))?,
+                .map_err(|_| format!("`{record}` is not a record number"))?,
         ),
         ["sync", who] => Step::Sync(anyone(who)?),
         ["fail-sync", node] => Step::FailSync(one(node)?),
@@ -301,7 +301,7 @@ fn rate(text: &str) -> Result<Rate, String> {
 
 fn number(text: &str, what: &str) -> Result<u64, String> {
     let number = text.parse();
-    number.map_err(|_| format!("`{text}` is no number of a {what}"))
+    number.map_err(|_| format!("`{text}` is not a {what} number"))
 }
 
 fn verb(word: &str) -> Option<Verb> {
@@ -325,7 +325,11 @@ fn link(text: &str) -> Result<Link, String> {
         _ if text == "all" => return Ok(Link::ALL),
         (Some(ends), _) => (ends, false),
         (None, Some(ends)) => (ends, true),
-        (None, None) => return Err(format!("`{text}` is no link; write a->b, a-b, a->* or all")),
+        (None, None) => {
+            return Err(format!(
+                "`{text}` is not a link; write a->b, a-b, a->* or all"
+            ));
+        }
     };
     let (from, to) = (end(ends.0)?, end(ends.1)?);
     Ok(Link { from, to, both })
@@ -405,7 +409,7 @@ pub(super) fn unknown(words: &[&str], contract: &str, examples: &[&str]) -> Stri
             .collect();
         steps.dedup();
         let (line, steps) = (words.join(" "), steps.join(", "));
-        format!("`{line}` is no step; there are {steps}, {contract}")
+        format!("`{line}` is not a step; choose from {steps}, {contract}")
     })
 }
 
@@ -414,7 +418,7 @@ pub(super) fn unknown_expectation(words: &[&str], contract: &str, examples: &[&s
     let first = words.first().copied().unwrap_or_default();
     written(&format!("expect {first}"), examples).unwrap_or_else(|| {
         format!(
-            "`{}` is nothing that can be expected; there are sent, no message, disk, status, up, down, \
+            "`{}` is not an expectation; choose from sent, no message, disk, status, up, down, \
              blocked, stuck, {contract}",
             words.join(" ")
         )
@@ -424,13 +428,13 @@ pub(super) fn unknown_expectation(words: &[&str], contract: &str, examples: &[&s
 fn option_of(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     if name.is_empty() {
-        return Err(format!("`{text}` is no option; write name=value"));
+        return Err(format!("`{text}` is not an option; write name=value"));
     }
     Ok((name.to_string(), value.to_string()))
 }
 
 pub(super) fn one(text: &str) -> Result<NodeId, String> {
-    trace::node(text).ok_or_else(|| format!("`{text}` is no node; they are called a, b, c, …"))
+    trace::node(text).ok_or_else(|| format!("`{text}` is not a node; nodes are named a, b, c, …"))
 }
 
 fn anyone(text: &str) -> Result<Who, String> {
@@ -444,7 +448,7 @@ fn anyone(text: &str) -> Result<Who, String> {
 fn choice(link: &str, rest: &[&str]) -> Result<Choice, String> {
     let (from, to) = link
         .split_once("->")
-        .ok_or_else(|| format!("`{link}` is no link; write a->b, a->* or *->b"))?;
+        .ok_or_else(|| format!("`{link}` is not a link; write a->b, a->* or *->b"))?;
     let end = |text: &str| {
         if text == "*" {
             Ok(None)
@@ -472,7 +476,7 @@ fn keep(words: &[&str]) -> Result<Keep, String> {
         ["keeping", "torn", count] => Keep::Torn(
             count
                 .parse()
-                .map_err(|_| format!("`{count}` is no number of records"))?,
+                .map_err(|_| format!("`{count}` is not a number of records"))?,
         ),
         _ => return Err("a crash keeps synced, all or torn N records".to_string()),
     })

@@ -203,7 +203,7 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     }
     if !R::names().contains(&name) {
         let known = R::names().join(", ");
-        return problems.push(format!("algorithm `{name}` is none of {known}"));
+        return problems.push(format!("algorithm `{name}` is not one of {known}"));
     }
     problems.extend(super::misplaced::<R>(config));
     let may_join = match config.joins {

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 const REJOIN_ADVICE: [&str; 3] = [
     ", or have the group readmit the node",
     ", or let the node rejoin as a new one",
-    ", or have the group take the node in again",
+    ", or have the group add the node again",
 ];
 
 /// Records the configured disk IDs in the data directory, so that the node accepts no other disks

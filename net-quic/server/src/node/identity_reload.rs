@@ -127,7 +127,7 @@ fn log_success(identity: &Identity) {
     let days = left.unwrap_or_default().as_secs() / (24 * 3600);
     let revoked = match identity.revoked().is_empty() {
         true => "",
-        false => ", and the revoked ones are refused",
+        false => ", and revoked certificates are rejected",
     };
     // The operator may have renewed another copy, or have omitted the line `revoked`.
     tracing::warn!(

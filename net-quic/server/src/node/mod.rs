@@ -66,7 +66,7 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     let is_baseline = program::is_baseline(&config.algorithm);
     if !is_baseline && !R::names().contains(&config.algorithm.as_str()) {
         return Err(refusal(format!(
-            "{}: algorithm `{}` is none of {}",
+            "{}: algorithm `{}` is not one of {}",
             flags.config.display(),
             config.algorithm,
             R::names().join(", ")

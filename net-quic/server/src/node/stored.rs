@@ -78,7 +78,7 @@ pub(super) fn check_number(
     }
     let (groups, data) = (config.groups, config.data.display());
     if let Some(first) = read_number(&config.data)?.filter(|first| *first != groups) {
-        anyhow::bail!("groups = {groups}: {data} was founded with groups = {first}; {FIXED}");
+        anyhow::bail!("groups = {groups}: {data} was created with groups = {first}; {FIXED}");
     }
     // A directory from an earlier release has no `groups/number`.
     let is_unexpected = |group: &GroupId| config.group_ids().all(|known| known != *group);

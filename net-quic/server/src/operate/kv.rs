@@ -110,10 +110,10 @@ async fn call(client: &Client, body: Bytes, writes: bool) -> anyhow::Result<Byte
 fn operator_error(error: SessionError, has_written: bool) -> anyhow::Error {
     let why = match error {
         SessionError::Unknown if has_written => {
-            "no answer in time; the value may have been written, or may still be".to_owned()
+            "no response in time; the value may have been written, or may still be".to_owned()
         }
         SessionError::Unknown | SessionError::Refused(Refusal::NotLeader(_)) => {
-            "no answer in time".to_owned()
+            "no response in time".to_owned()
         }
         // This describes only the last node tried. Others may be running without a leader.
         SessionError::Unreachable(
@@ -140,7 +140,7 @@ mod tests {
         assert!(said(SessionError::Unknown, true).contains("may have been written"));
         let leaderless = SessionError::Refused(Refusal::NotLeader(None));
         for nothing_written in [said(SessionError::Unknown, false), said(leaderless, true)] {
-            assert!(nothing_written.starts_with("no answer in time: `inspect`"));
+            assert!(nothing_written.starts_with("no response in time: `inspect`"));
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let (dir, hosts) = (&flags.directory, &flags.at.at);
     let name = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
         let (name, known) = (&flags.algorithm, R::names().join(", "));
-        refusal(format!("algorithm `{name}` is none of {known}"))
+        refusal(format!("algorithm `{name}` is not one of {known}"))
     })?;
     if flags.shards.is_some() && name != SHARDED {
         return Err(refusal(format!(
@@ -50,7 +50,7 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     if flags.disks_later {
         without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(
-            "each needs a disk first, made at its machine: the same command with --format"
+            "first format each node's disk on its machine: run the same command with --format"
         );
     }
     Ok(DONE)

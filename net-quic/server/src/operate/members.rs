@@ -210,7 +210,8 @@ async fn readdress(
                 return Err(refusal(format!("node {other} has the address {to}")));
             }
             crate::output::eshowln!(
-                "problem: node {node} does not answer at {to} yet, and clients need it there: {error}"
+                "problem: node {node} does not respond at {to} yet, and clients need it there: \
+                 {error}"
             );
         }
     }

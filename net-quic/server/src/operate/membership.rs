@@ -62,7 +62,7 @@ fn leaderless(responses: &[StatusResult]) -> String {
     let mut seen = responses.iter().flatten();
     let why = match () {
         () if !responses.iter().any(runs) => "no node answers",
-        () if seen.any(|status| status["leader"].is_u64()) => "the leader does not answer",
+        () if seen.any(|status| status["leader"].is_u64()) => "the leader does not respond",
         () => "no node leads: `inspect` shows which are down",
     };
     // Include the error: all nodes may be rejecting the operator's certificate.
@@ -266,7 +266,7 @@ mod tests {
         );
         assert_eq!(
             leaderless(&[knows(None), knows(Some(3))]),
-            "the leader does not answer"
+            "the leader does not respond"
         );
     }
 

@@ -202,7 +202,7 @@ fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryE
                 continue;
             }
             Err(RecoveryError::Snapshot(error)) => format!(
-                "left out: {shown}, because its log rests on a snapshot that is not whole: {}",
+                "left out: {shown}, because its log depends on a damaged snapshot: {}",
                 error.problem()
             ),
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {
@@ -294,7 +294,7 @@ fn report(survivors: &[Survivor]) -> anyhow::Result<&Survivor> {
     crate::output::showln!("kept: entries 1 to {last}, with the clients' sessions");
     if committed < last {
         crate::output::showln!(
-            "of these, what follows entry {committed} was perhaps never acknowledged"
+            "of these, the entries after {committed} may never have been acknowledged"
         );
     }
     crate::output::showln!(

@@ -28,7 +28,8 @@ pub(super) fn restore(backup: &ShardBackup, nodes: &Nodes) -> anyhow::Result<u8>
     })?;
     if status == INTERRUPTED {
         crate::output::eshowln!(
-            "problem: the store may hold a part of the backup, and must not be used: restore again, into another cluster if that is refused"
+            "problem: the store may hold a part of the backup, and must not be used: restore \
+             again, into another cluster if that is rejected"
         );
     }
     Ok(status)

@@ -85,7 +85,7 @@ fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
     if is_json {
         crate::output::showln!("{}", Value::Object(all));
     } else if table.is_empty() {
-        crate::output::showln!("no transaction is in doubt at the nodes that answer");
+        crate::output::showln!("no transaction is in doubt at the nodes that respond");
     } else {
         crate::output::showln!("{table}");
     }
@@ -136,7 +136,8 @@ async fn settle(
     // Check first, because the node would accept the decision and silently ignore it.
     let Some(waits_for) = listed.map_err(refused)? else {
         return Err(refusal(format!(
-            "node {node} is not in doubt about {transaction}: without --settle this command lists what it is in doubt about"
+            "node {node} is not in doubt about {transaction}: without --settle this command lists \
+             its in-doubt transactions"
         )));
     };
     // Ask the coordinator: it may be reachable from here although the participant is cut off from
@@ -153,7 +154,7 @@ async fn settle(
     {
         return Err(refusal(format!(
             "node {node} is still in doubt about {transaction}: three-phase commit does not accept \
-             an operator's decision, and goes on when the nodes that it is waiting for return"
+             an operator's decision, and continues when the nodes that it is waiting for return"
         )));
     }
     crate::output::showln!(

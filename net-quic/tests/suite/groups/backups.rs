@@ -64,7 +64,7 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let taken = timeout(PATIENCE, backup).await.expect("it ends");
     let why = taken.expect_err("the state may hold half a command");
     assert!(
-        matches!(&why, BackupError::NotKept(why) if why == "the node has ended"),
+        matches!(&why, BackupError::NotKept(why) if why == "the node has stopped"),
         "{why}"
     );
     assert!(!file.exists());

@@ -64,11 +64,11 @@ use std::{
 };
 
 const USAGE: &str = "usage: replicated_sqlite DIR ADDRESS,ADDRESS,… COMMAND
-  run NODE [BYTES]   a node in the foreground, which truncates its log after so many bytes of commands
+  run NODE [BYTES]   a node in the foreground, which truncates its log after BYTES of commands
   join NODE ADDRESS  the same for a new node, which the cluster adds
   checksum           compares the databases of all nodes
   recover DATA       creates a new cluster in DIR from the data directory and database of a stopped node
-  sql TEXT           prints the rows, or what went wrong; the statements of one text are one transaction
+  sql TEXT           prints the rows, or the error; the statements of one text are one transaction
   sql -              reads the text from standard input";
 
 /// For steps that read or copy the whole database.

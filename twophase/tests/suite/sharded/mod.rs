@@ -72,7 +72,7 @@ fn every_seed_is_strictly_serializable() {
     // A few named seeds need not have every fault.
     let expected = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
     for kind in expected.into_iter().filter(|_| seeds().count() >= 100) {
-        assert!(sum.faults.contains_key(&kind), "{kind} never struck");
+        assert!(sum.faults.contains_key(&kind), "{kind} was never injected");
     }
 }
 

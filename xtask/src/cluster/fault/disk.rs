@@ -120,7 +120,7 @@ impl FaultInjector {
     /// full disk.
     fn check_was_full(&mut self, fault: usize, node: NodeId) {
         if !self.full.contains(&(fault, node)) {
-            let why = format!("node {node} ended before it told of a full disk");
+            let why = format!("node {node} exited before it reported a full disk");
             self.record_missed(fault, &why);
         }
     }
@@ -217,7 +217,7 @@ impl FaultInjector {
                         let words = crash_log.map_or("is gone", String::as_str);
                         let back = self.restart(&[node], nodes).await;
                         back.with_context(|| broken("did not recover from it"))?;
-                        self.note(fault, &format!("{words}; whole after a restart"));
+                        self.note(fault, &format!("{words}; intact after a restart"));
                     }
                     Fault::Enospc(_) if crash_log.is_some() && !self.failing.contains(&node) => {
                         bail!(broken("stopped, but should have kept running"));
@@ -228,7 +228,7 @@ impl FaultInjector {
                     {
                         let back = self.restart(&[node], nodes).await;
                         back.with_context(|| broken("did not recover from it"))?;
-                        self.note(fault, &format!("node {node} is whole after a restart"));
+                        self.note(fault, &format!("node {node} is intact after a restart"));
                     }
                     _ => {}
                 }

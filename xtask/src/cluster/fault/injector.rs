@@ -139,9 +139,9 @@ impl FaultInjector {
 
     /// Records that a fault had no effect.
     pub(super) fn record_missed(&mut self, fault: usize, why: &str) {
-        self.note(fault, &format!("it never struck: {why}"));
+        self.note(fault, &format!("it was never injected: {why}"));
         let spec = &self.schedule.faults[fault];
-        let missed = format!("--fault '{spec}' never struck: {why}");
+        let missed = format!("--fault '{spec}' was never injected: {why}");
         self.missed.push(missed);
     }
 
@@ -503,7 +503,7 @@ mod tests {
         assert_eq!(nodes.alive(), [NodeId(1)]);
         let missed = injector.missed();
         assert!(
-            missed[0].contains("kill:1@1s' never struck: "),
+            missed[0].contains("kill:1@1s' was never injected: "),
             "{missed:?}"
         );
     }

@@ -60,7 +60,7 @@ impl Schedule {
             if let Fault::Add(Target::Node(NodeId(new))) = spec.fault {
                 if new != known + 1 {
                     return Err(refusal(format!(
-                        "--fault '{text}' cannot be done: the next node is node {}",
+                        "--fault '{text}' cannot be injected: the next node is node {}",
                         known + 1
                     )));
                 }
@@ -68,7 +68,7 @@ impl Schedule {
             }
             fits(&spec, known, measured)
                 .and_then(|()| possible(&spec.fault))
-                .map_err(|why| refusal(format!("--fault '{text}' cannot be done: {why}")))?;
+                .map_err(|why| refusal(format!("--fault '{text}' cannot be injected: {why}")))?;
             let at = moment(spec.when);
             schedule.moments.push(Moment {
                 at,
@@ -150,7 +150,8 @@ impl Schedule {
                 }
                 Fault::Readmit(target) if !damaged.contains(&Some(*target)) => {
                     return Err(refusal(format!(
-                        "--fault '{spec}' cannot be done: nothing damages the disk of {target} before"
+                        "--fault '{spec}' cannot be injected: nothing damages the disk of {target} \
+                         before"
                     )));
                 }
                 _ => {}
@@ -232,7 +233,7 @@ mod tests {
     }
 
     fn rejection(texts: &[&str]) -> String {
-        let error = schedule(texts).expect_err("it cannot be done");
+        let error = schedule(texts).expect_err("it cannot be injected");
         assert!(error.is::<crate::exit_status::Refusal>());
         let text = error.to_string();
         assert_eq!(text.lines().count(), 1, "{text}");

@@ -127,11 +127,13 @@ fn host<'a>(
             ));
         }
         match key {
-            "ssh" if value.starts_with('-') => return Err(format!("`{word}` is no destination")),
+            "ssh" if value.starts_with('-') => {
+                return Err(format!("`{word}` is not an ssh destination"));
+            }
             "ssh" => spec.ssh = value.to_owned(),
             "program" => spec.program = Some(value.to_owned()),
             "folder" => spec.directory = value.to_owned(),
-            _ => return Err(format!("`{word}` is none of ssh=, program=, folder=")),
+            _ => return Err(format!("`{word}` is not one of ssh=, program=, folder=")),
         }
     }
     Ok(spec)
@@ -145,7 +147,7 @@ fn listens(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
     };
     if address.is_unspecified() || address.is_multicast() {
         return Err(format!(
-            "`{text}` is no address at which one machine can be reached: write its own"
+            "`{text}` is not the address of a single machine: write the machine's own address"
         ));
     }
     Ok(address)
@@ -244,13 +246,13 @@ mod tests {
             ("10.0.0.1\nhere", "`here` is 127.0.1.1 here, where 10.0.0.1"),
             ("10.0.0.256", "neither an IP address nor a host name"),
             ("10.0.0.1,10.0.0.2", "neither an IP address nor a host name"),
-            ("0.0.0.0", "no address at which one machine"),
+            ("0.0.0.0", "not the address of a single machine"),
             ("10.0.0.1:7001", "write 10.0.0.1"),
             ("me@db2", "write db2 ssh=me@db2"),
-            ("::1 port=7", "line 1: `port=7` is none of"),
+            ("::1 port=7", "line 1: `port=7` is not one of"),
             ("::1 folder=/a;reboot", "letters, digits"),
             ("::1 ssh=-oProxyCommand=x", "letters, digits"),
-            ("::1 ssh=-l", "is no destination"),
+            ("::1 ssh=-l", "is not an ssh destination"),
             ("::1 folder=", "letters, digits"),
             (
                 "::1 folder=/a ssh=b folder=/c",

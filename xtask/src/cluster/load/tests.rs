@@ -340,7 +340,7 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
     load.records
         .transacted(1, &change, moments, Outcome::Done, None);
     let why = unobserved(&load).expect("there were no reads");
-    assert!(why.starts_with("unchecked: no read was answered"), "{why}");
+    assert!(why.starts_with("unchecked: no read completed"), "{why}");
     let unread = read_all(&load, Duration::ZERO, |_, _| {}).await;
     assert_eq!(unread.expect("the workload is good"), None);
     assert_eq!(unobserved(&load), None, "now there are");

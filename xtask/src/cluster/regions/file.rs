@@ -152,7 +152,7 @@ fn cells<'a>(names: &[String], body: &'a [Row]) -> Result<Vec<Cell<'a>>, String>
         }
         let from = position(names, label).ok_or_else(|| {
             let names = names.join(", ");
-            format!("line {line}: `{label}` is none of the regions in the first row: {names}")
+            format!("line {line}: `{label}` is not one of the regions in the first row: {names}")
         })?;
         if seen.contains(&from) {
             return Err(format!("line {line}: `{label}` has a row already"));
@@ -217,7 +217,7 @@ fn milliseconds(cell: &str, all: &[Cell<'_>]) -> Result<f64, String> {
     match number.replace(',', ".").parse() {
         Ok(ms) if (0.0..=ROUND_TRIP_MAX_MS).contains(&ms) => Ok(ms),
         _ => Err(format!(
-            "is no number of milliseconds between 0 and {ROUND_TRIP_MAX_MS}"
+            "is not a number of milliseconds between 0 and {ROUND_TRIP_MAX_MS}"
         )),
     }
 }

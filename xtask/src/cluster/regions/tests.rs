@@ -73,12 +73,12 @@ fn a_file_that_cannot_be_used_is_rejected_with_its_cause() {
         ("a,b,c\n0,7,8\n7,0,9\n8,9,0\n".to_owned(), "found no matrix"),
         (
             PLAIN.replace("\nParis", "\nPari"),
-            "line 2: `Pari` is none of",
+            "line 2: `Pari` is not one of",
         ),
         (PLAIN.replace('.', ","), "line 2: 4 values for 3 regions"),
         (
             PLAIN.replace("\nTokyo", "\n\nTokio"),
-            "line 5: `Tokio` is none of",
+            "line 5: `Tokio` is not one of",
         ),
         (
             PLAIN.replace("260", ""),
@@ -90,10 +90,10 @@ fn a_file_that_cannot_be_used_is_rejected_with_its_cause() {
         ),
         (
             PLAIN.replace("220", "0.2s"),
-            "line 2, Paris to Tokyo: `0.2s` is no",
+            "line 2, Paris to Tokyo: `0.2s` is not",
         ),
-        (PLAIN.replace("220", "-220"), "`-220` is no number"),
-        (PLAIN.replace("220", "NaN"), "`NaN` is no number"),
+        (PLAIN.replace("220", "-220"), "`-220` is not a number"),
+        (PLAIN.replace("220", "NaN"), "`NaN` is not a number"),
         (PLAIN.replace("Tokyo", "paris"), "names `paris` twice"),
         (
             format!("{PLAIN}Paris,0,1,2\n"),

@@ -98,7 +98,7 @@ fn named(node: NodeId) -> String {
 
 fn index(text: &str) -> Result<Index, String> {
     let number = text.parse().map(Index);
-    number.map_err(|_| format!("`{text}` is no place in a log"))
+    number.map_err(|_| format!("`{text}` is not a log position"))
 }
 
 fn change(text: &str) -> Result<MemberChange, String> {
@@ -114,7 +114,7 @@ fn change(text: &str) -> Result<MemberChange, String> {
         ["remove", node] => MemberChange::Remove(one(node)?),
         _ => {
             return Err(format!(
-                "`{text}` is no change; add, promote, demote or remove a node"
+                "`{text}` is not a membership change; add, promote, demote or remove a node"
             ));
         }
     })

@@ -97,7 +97,7 @@ fn is_kind<A: Algorithm>(kind: Option<&str>) -> Result<(), String> {
     let known = A::Message::KINDS;
     match kind {
         Some(kind) if !known.is_empty() && !known.contains(&kind) => Err(format!(
-            "`{kind}` is no kind of message of {}; there are {}",
+            "`{kind}` is not a message type of {}; choose from {}",
             A::NAME,
             known.join(", ")
         )),
