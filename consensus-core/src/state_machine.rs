@@ -67,7 +67,7 @@ pub trait StateMachine {
     ///
     /// The state may roll back to an earlier command after a power failure, so its transactions
     /// need not be synced. The state is valid only together with its node's data directory; if that
-    /// is lost, so is the state. A node refuses a state that has applied commands if its data
+    /// is lost, so is the state. A node rejects a state that has applied commands if its data
     /// directory is new, and stops if the state is ahead of the cluster's log.
     fn applied(&self) -> Index {
         Index::ZERO
@@ -96,7 +96,7 @@ pub trait StateMachine {
     }
 
     /// For a state machine that keeps its state on disk: where the state is, and the owner that
-    /// [`set_owner`](Self::set_owner) has stored. A node refuses a state that has another owner.
+    /// [`set_owner`](Self::set_owner) has stored. A node rejects a state that has another owner.
     fn on_disk(&self) -> Option<OnDisk> {
         None
     }

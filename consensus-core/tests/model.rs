@@ -343,7 +343,7 @@ fn without_a_crash_no_vote_survives_one() {
 }
 
 #[test]
-fn a_vote_told_before_it_is_on_disk_elects_two() {
+fn a_vote_sent_before_it_is_on_disk_elects_two() {
     finds(Fault::Early, CRASHES, "one winner");
 }
 
@@ -376,7 +376,7 @@ fn a_vote_counted_twice_is_found_only_if_messages_repeat() {
 }
 
 #[test]
-fn a_panic_is_a_violation_with_the_way_to_it() {
+fn a_panic_is_a_violation_with_a_trace() {
     let bounds = Bounds {
         crashes: 0,
         alarms: 1,

@@ -96,7 +96,7 @@ fn a_batch_of_commands_is_one_allocation_whatever_its_size() {
             found.reallocations as f64 / BATCHES as f64,
             found.bytes_allocated as u64 / BATCHES,
         );
-        // The run; the ends of its commands are written behind them.
+        // The run, which stores the end offsets of its commands after their bytes.
         assert_eq!(found.allocations as u64, BATCHES, "{size}");
         assert!(found.reallocations as u64 <= BATCHES, "{size}");
         let payload = size * 64;

@@ -92,7 +92,7 @@ fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
 }
 
 #[test]
-fn a_dead_holder_loses_the_lock_when_the_log_says_so() {
+fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
     let _alone = alone();
     let service = start("dead");
     let mut watch = service.listen(&["watch", "leader"]);

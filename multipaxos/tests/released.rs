@@ -1,7 +1,8 @@
 //! Source compatibility: programs written against the first release still compile.
 //!
-//! A public struct with public fields only gets no new field, for literals name them all; a public enum without
-//! `#[non_exhaustive]` gets no new variant. A rename leaves the old name behind, and a line here that uses it.
+//! An exhaustive public struct cannot gain a field, because struct literals name them all, and an
+//! exhaustive public enum cannot gain a variant. A rename keeps the old name as an alias, and adds
+//! a line here that uses it.
 #![allow(deprecated, unused, clippy::all, clippy::unwrap_used)]
 
 #[cfg(feature = "faults")]

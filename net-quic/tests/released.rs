@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 /// `Site` and `SiteError` are the former names of [`net_quic::ClusterDir`] and its error.
 #[test]
-fn a_site_is_made_and_its_refusal_has_its_kinds() {
+fn site_and_its_error_keep_their_former_names() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let site = Site::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();

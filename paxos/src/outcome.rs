@@ -238,7 +238,7 @@ impl Paxos {
     }
 
     /// Completes the local proposal for `instance`, or for an older version of the key, now that
-    /// `value` is chosen. Returns whether any request was answered with this value.
+    /// `value` is chosen. Returns whether any request was completed with this value.
     pub(crate) fn settle_proposal(
         &mut self,
         instance: &Instance,

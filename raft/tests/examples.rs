@@ -105,7 +105,7 @@ fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
 }
 
 #[test]
-fn a_lease_ends_when_the_log_says_so_and_takes_its_keys_along() {
+fn a_lease_expires_by_the_log_and_deletes_its_keys() {
     let _alone = alone();
     let store = Processes::start(example("raft", "config_store"), "leases", 3);
     // Long enough for two programs to start.
@@ -126,7 +126,7 @@ fn a_lease_ends_when_the_log_says_so_and_takes_its_keys_along() {
 /// The lease's expiry overflows the clock. The command stays in the log, so every start applies it
 /// again.
 #[test]
-fn the_longest_lease_ends_no_node_also_after_a_restart() {
+fn the_longest_lease_crashes_no_node_even_after_a_restart() {
     let _alone = alone();
     let store = Processes::start(example("raft", "config_store"), "longest", 3);
     let longest = (u64::MAX / 1000).to_string();

@@ -92,7 +92,7 @@ pub struct Options {
     /// zero. Default: 200 ms.
     ///
     /// Each coordinator's oldest in-doubt transaction serves as a probe: its factor stays at 4 for
-    /// 32 rounds and then doubles every 32 rounds. When the probe is answered, the participant
+    /// 32 rounds and then doubles every 32 rounds. When the probe gets a response, the participant
     /// immediately inquires about the other transactions.
     pub inquire: Duration,
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as

@@ -344,7 +344,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 let history = self.of(*transaction);
                 let known = history.outcome();
                 // If every participant has the outcome, the inquiry was stale, and the presumption
-                // that answers it is harmless.
+                // that responds to it is harmless.
                 let over = history.lagging().is_none() && !history.owing().is_empty();
                 let holds = match outcome {
                     Outcome::Commit => known == Some(Outcome::Commit) || over,

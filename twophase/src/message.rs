@@ -78,8 +78,8 @@ pub enum Message {
         /// The sender's incarnation.
         boot: Boot,
     },
-    /// Second phase, from the coordinator, or from a participant that answers an inquiry. Where the
-    /// presumption requires it, the outcome is durable before this is sent.
+    /// Second phase, from the coordinator, or from a participant that responds to an inquiry. Where
+    /// the presumption requires it, the outcome is durable before this is sent.
     Decision {
         /// The transaction ID.
         transaction: Transaction,

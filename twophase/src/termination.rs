@@ -96,7 +96,7 @@ impl TwoPhase {
     }
 
     /// Whether `transaction` is the probe for a coordinator that has been unresponsive, so that
-    /// other in-doubt transactions are waiting on its answer.
+    /// other in-doubt transactions are waiting on its response.
     pub(crate) fn resolves_probe(&self, transaction: Transaction) -> bool {
         let coordinator = transaction.coordinator;
         self.participant.asked_again.contains(&coordinator)
@@ -154,7 +154,7 @@ impl TwoPhase {
     }
 
     /// Inquires immediately and resets the backoff because a coordinator may be back: it sent
-    /// `Greet`, restarted, or answered the probe. Its transactions may have been decided in the
+    /// `Greet`, restarted, or responded to the probe. Its transactions may have been decided in the
     /// meantime, and the next scheduled inquiry may be many seconds away.
     pub(crate) fn inquire_again(&mut self, coordinator: NodeId, effects: &mut Effects<Self>) {
         // After an outage, the coordinator sends one `Greet` per waiting transaction. Only the

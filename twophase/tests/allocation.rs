@@ -1,4 +1,4 @@
-//! Memory cost of a transaction: as much as the one before it, and nothing that stays.
+//! Memory cost of a transaction: it allocates as much as the previous one, and leaks nothing.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -58,7 +58,7 @@ fn measured(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) -> Stats {
     region.change()
 }
 
-/// One test, because the counter counts for the whole process.
+/// A single test, because the allocation counter is process-wide.
 #[test]
 fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
     for presumption in [

@@ -31,8 +31,8 @@ fn xtask(words: &[&str]) -> Output {
         .expect("it can be run")
 }
 
-/// The output of a `cluster --json` whose costs are known. They are not when the machine has stalled a node just as it was asked for
-/// its counters: only then is a run that went well repeated.
+/// The output of a `cluster --json` whose costs are known. They are not when the machine has
+/// stalled a node just as it was asked for its counters: only then is a successful run repeated.
 fn with_costs(mut cluster: impl FnMut() -> Output) -> Output {
     for _ in 0..2 {
         let output = cluster();
@@ -57,7 +57,7 @@ impl TestDir {
         self.0.path()
     }
 
-    /// A path of the program that is as plain.
+    /// A path to the program without such characters.
     fn program(&self) -> String {
         let link = self.path().join("program");
         symlink(env!("CARGO_BIN_EXE_xtask"), &link).expect("the test directory is writable");
@@ -335,7 +335,7 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
 
 /// The drawing beside the trace would be that of another run.
 #[test]
-fn a_scenario_that_fails_is_not_drawn_and_says_so() {
+fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let directory = TestDir::new();
     let [story, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
     let play = |expected: &str| {

@@ -17,7 +17,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Waits until a node that was started has come so far.
+/// Waits until a started node has reached this state.
 fn until(node: &mut Child, what: &str, holds: impl Fn() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !holds() {
@@ -259,7 +259,7 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
     assert!(cluster.refused(&["certs", "certs"]).contains("--renew"));
 }
 
-/// Otherwise `--renew | head -1` leaves nodes whose certificates end without notice.
+/// Otherwise `--renew | head -1` leaves nodes whose certificates expire without notice.
 #[test]
 fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
     let cluster = Cluster::new();
@@ -311,7 +311,7 @@ fn commands_to_paste_are_quoted() {
 }
 
 #[test]
-fn a_slip_in_the_log_filter_is_named_and_stops_no_node() {
+fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
     let cluster = Cluster::new();
     let mut format = Command::new(program());
     format.args(["node", "--config", "1.toml", "--format"]);
@@ -326,7 +326,7 @@ fn a_slip_in_the_log_filter_is_named_and_stops_no_node() {
 }
 
 #[test]
-fn an_algorithm_is_founded_by_its_usual_name() {
+fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
     let cluster = Cluster::new();
     let found = ["found", "new", "--disks-later", "--at", "db1:4700"];
     cluster.done(&[&found[..], &["--algorithm", "Multi-Paxos"]].concat());
@@ -334,7 +334,7 @@ fn an_algorithm_is_founded_by_its_usual_name() {
     assert!(config.contains("algorithm = \"multipaxos\"\n"), "{config}");
 }
 
-/// It would write on into the directory that was moved, while the group counts on another disk.
+/// It would keep writing into the moved directory, while the group relies on another disk.
 #[test]
 fn the_directory_of_a_node_that_runs_is_not_replaced() {
     let cluster = Cluster::new();
@@ -353,7 +353,7 @@ fn the_directory_of_a_node_that_runs_is_not_replaced() {
     assert!(!cluster.file("data-1.damaged-1").exists());
 }
 
-/// Afterwards the group would count on a disk that the file does not name.
+/// Afterwards the group would rely on a disk that the file does not name.
 #[test]
 fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
     let cluster = Cluster::new();
@@ -427,7 +427,7 @@ fn certificates_of_another_cluster_replace_no_file() {
 
 /// By a power loss, while the files were copied to their places.
 #[test]
-fn certificates_whose_making_was_cut_off_are_made_again() {
+fn certificates_whose_creation_was_interrupted_are_created_again() {
     let cluster = Cluster::new();
     let unfinished = cluster.file("new/.xtask-certs-unfinished");
     fs::create_dir(cluster.file("new")).unwrap();

@@ -74,7 +74,7 @@ impl consensus_core::storage::Completion for Deaf {
 }
 
 #[tokio::test]
-async fn an_echo_gives_back_the_body() {
+async fn echo_returns_the_request_body() {
     let temporary = tempfile::tempdir().unwrap();
     let floor = gateway(Baseline::Echo, &temporary.path().join("echo")).unwrap();
     let body = Bytes::from_static(b"anything");

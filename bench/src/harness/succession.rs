@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn multipaxos_elects_anybody_and_every_promise_moves_the_suffix() {
+    fn multipaxos_elects_anybody_and_every_guarantee_moves_the_suffix() {
         for target_has_them in [true, false] {
             let [none, many] = [0, SUFFIX].map(|n| multipaxos(n, target_has_them).unwrap());
             let cost = many.elected.unwrap();

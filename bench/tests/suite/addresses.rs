@@ -38,7 +38,9 @@ async fn remove(operator: &Client, node: NodeId) {
 
 /// A client learns the members and the leader from the group, even if the leader joined later and
 /// all initial members have been removed.
-async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options: A::Options) {
+async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
+    options: A::Options,
+) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     let before = group.client_of_initial_members();
@@ -81,13 +83,13 @@ async fn clients_that_know_the_founders_follow_the_group<A: LogProtocol>(options
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_know_the_initial_members_follow_a_raft_group() {
     let options = raft::Options::default();
-    clients_that_know_the_founders_follow_the_group::<raft::Raft>(options).await;
+    clients_that_know_the_initial_members_follow_the_group::<raft::Raft>(options).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_know_the_initial_members_follow_a_multipaxos_group() {
     let options = multipaxos::Options::default();
-    clients_that_know_the_founders_follow_the_group::<multipaxos::MultiPaxos>(options).await;
+    clients_that_know_the_initial_members_follow_the_group::<multipaxos::MultiPaxos>(options).await;
 }
 
 /// Every address in the log is wrong, and only a leader could change that. So nodes also try the addresses

@@ -55,7 +55,7 @@ fn quorum_mode_blocks_the_minority_alone() {
 /// A replicated coordinator is back as soon as its group has a leader: within two elections. Decisions made
 /// before stay valid.
 #[test]
-fn a_replicated_coordinator_blocks_whom_its_group_cannot_reach() {
+fn a_replicated_coordinator_blocks_only_nodes_that_its_group_cannot_reach() {
     let (whole, parted) = (column(3, false), column(3, true));
     let soon = Duration::from_secs(1);
     assert!(

@@ -25,7 +25,7 @@ fn readme_shows_the_cost_sheet_as_it_is_counted() {
     }
 }
 
-/// Replication makes a transaction dearer, and lets it outlive its coordinator.
+/// Replication makes a transaction more expensive, and lets it outlive its coordinator.
 #[test]
 fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only() {
     let rows = shards::rows().unwrap();

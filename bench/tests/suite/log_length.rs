@@ -1,5 +1,5 @@
-//! How long the log of a node becomes that writes little: a disk gives room back by whole segments, and each record takes
-//! a sector however short it is.
+//! The log length of a node that writes little: a disk frees space only in whole segments, and each
+//! record takes a sector however short it is.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -25,7 +25,7 @@ use std::{
 const SECTOR: usize = 512;
 /// Sectors of a segment.
 const SECTORS: usize = 64;
-/// With more segments the disk asks for room.
+/// Above this number of segments, the disk requests a reclaim.
 const LIMIT: usize = 4;
 
 #[derive(Default)]
@@ -125,7 +125,8 @@ struct Outcome {
     snapshots: usize,
 }
 
-/// A node that is a group of its own lives for `minutes`. Its only client writes `each_second` short values, one by one.
+/// Runs a single-node group for `minutes`. Its only client writes `each_second` short values per
+/// second, one at a time.
 async fn live<A>(minutes: u64, each_second: u32, state: u64, snapshot_bytes: usize) -> Outcome
 where
     A: Runnable + Algorithm<Request = Request, Event = Event>,

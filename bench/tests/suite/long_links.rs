@@ -104,7 +104,7 @@ async fn threephase_serves_on_links_of_any_length() {
     serves_on_links_of_any_length::<threephase::ThreePhase>(3).await;
 }
 
-/// A disk that syncs all the time it has something to write, and takes long for it.
+/// A slow disk, which is syncing whenever it has something to write.
 struct SlowDisk(mpsc::UnboundedSender<(GroupId, Lsn)>);
 
 impl SlowDisk {
@@ -141,7 +141,7 @@ impl Disk for SlowDisk {
     }
 }
 
-/// Nodes that are near each other, and measure that.
+/// Nodes that measure short round trips to each other.
 struct NearPeers<M> {
     peers: Peers<M>,
     others: Vec<NodeId>,

@@ -1,10 +1,10 @@
 //! X10: a member with a valid certificate sends messages that no correct node would send. None of them makes
 //! another node panic, overflow or hang in a decoder.
 //!
-//! Messages of a real run are recorded, together with states of all nodes. In each message every byte, and
-//! every number that may begin there, is replaced by extreme values. Each result that still decodes is
-//! delivered to some of the states, twice, from every other node and from one that is no member. The timers
-//! that this sets are fired as well.
+//! Messages of a real run are recorded, together with states of all nodes. In each message every
+//! byte, and every number that may begin there, is replaced by extreme values. Each result that
+//! still decodes is delivered to some of the states, twice, from every other node and from a
+//! non-member. The timers that this sets are fired as well.
 #![allow(clippy::unwrap_used)]
 
 use bench::{
@@ -295,8 +295,8 @@ thread_local! {
 #[test]
 fn x10_no_message_of_a_member_makes_a_node_panic() {
     let mut member = MaliciousMember::default();
-    // Otherwise hundreds of expected panics would hide everything else. The hook is that of all tests, and those that fail
-    // meanwhile say why.
+    // Otherwise hundreds of expected panics would hide everything else. The hook is that of all
+    // tests, so tests that fail meanwhile must still print their message.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |why| {
         if !IS_SILENT.get() {

@@ -211,7 +211,7 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
 /// Regression test: a node that had seen the old disk since its own start rejected the new one
 /// permanently, unless they had connected while it was a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_takes_a_readmitted_disk_that_was_promoted_before_they_met() {
+async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let (second, address) = (NodeId(2), group.initial_members[&NodeId(2)]);
     until("the first node has kept the disk of the second", || {
@@ -287,7 +287,8 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     .await;
     assert_eq!(group.leader(), None);
 
-    // Once the third node has caught up, the first one takes it although its own log names no disk.
+    // Once the third node has caught up, the first one accepts it although its own log names no
+    // disk.
     group.stop(1).await;
     group
         .join(2, Joins::Founds, Some(initial_members[&NodeId(2)]))

@@ -56,7 +56,7 @@ fn keeps_every_promise<A: Algorithm>() {
 }
 
 #[test]
-fn a_quiescent_coordinator_keeps_every_promise() {
+fn a_quiescent_coordinator_keeps_every_guarantee() {
     keeps_every_promise::<OverRaft>();
     keeps_every_promise::<OverMultiPaxos>();
 }

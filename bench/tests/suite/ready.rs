@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// Counts commands, where the test sees it.
+/// Counts commands in a counter that the test can read.
 #[derive(Clone, Default)]
 struct Count(Arc<AtomicU64>);
 

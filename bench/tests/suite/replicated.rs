@@ -50,16 +50,16 @@ fn keeps_every_promise<A: Algorithm>(seeds: u64) {
 }
 
 #[test]
-fn three_hundred_seeds_over_raft_keep_every_promise() {
+fn three_hundred_seeds_over_raft_keep_every_guarantee() {
     keeps_every_promise::<OverRaft>(300);
 }
 
 #[test]
-fn a_hundred_seeds_over_multipaxos_keep_every_promise() {
+fn a_hundred_seeds_over_multipaxos_keep_every_guarantee() {
     keeps_every_promise::<OverMultiPaxos>(100);
 }
 
-/// One seed decides everything.
+/// The seed determines the whole run.
 #[test]
 fn the_same_seed_takes_the_same_steps() {
     repeats::<OverRaft>(1_000..1_010);
@@ -87,7 +87,7 @@ struct Deposed {
     others: Vec<NodeId>,
     started: Vec<Transaction>,
     outcomes: Vec<(NodeId, Transaction, atomic_commit::Outcome)>,
-    /// The machines that have said that they coordinate no more.
+    /// The machines that have reported that they no longer coordinate.
     moved: Vec<NodeId>,
     /// When a client last received a response, and a participant the outcome.
     answered: Time,
@@ -293,7 +293,7 @@ fn tp32_a_late_proposal_of_a_deposed_host_never_commits() {
 
 /// Otherwise clients wait for their timeouts, and a report shows a longer outage than there was.
 #[test]
-fn a_deposed_host_says_that_it_coordinates_no_more() {
+fn a_deposed_host_reports_that_it_no_longer_coordinates() {
     let mut deposed = Deposed::new(Options::default());
     deposed.depose();
     assert!(!deposed.moved.contains(&deposed.old), "it does not know");
@@ -383,7 +383,7 @@ impl Machine {
 /// The next leader may send a newer snapshot while the disk still writes an older one. Both are restored, one
 /// after the other. Found by seed 424 of the simulator.
 #[test]
-fn a_newer_snapshot_may_come_while_the_disk_is_at_an_older_one() {
+fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
     let members = Members::new((1..=3).map(NodeId)).expect("three nodes");
     let config = OverRaft::config(&Options::default(), &members, NodeId(1));
     let recovered = OverRaft::recover(config.expect("the options fit"), Boot(1), []);
@@ -452,7 +452,7 @@ fn one_is_away(mut options: Options<bench::replicated::Over<raft::Raft>>) -> (De
 /// The group's log is compacted. Machines that were away for longer than the log reaches back receive a
 /// snapshot, a restarted one begins from its own, and the kept data does not grow.
 #[test]
-fn who_was_away_is_brought_up_by_a_snapshot() {
+fn a_lagging_machine_catches_up_by_snapshot() {
     let options = Options::<bench::replicated::Over<raft::Raft>> {
         compact_every: 8,
         reclaim_every: 16,
@@ -486,10 +486,10 @@ fn who_was_away_is_brought_up_by_a_snapshot() {
     assert!(again.restored == 1 && again.run >= there.run, "{again:?}");
 }
 
-/// While a replica is sent a snapshot, the leader keeps the entries after it. Its disk asks for room all the while, and
-/// newer snapshots would free none.
+/// While a replica is sent a snapshot, the leader keeps the entries after it. Its disk keeps
+/// requesting a reclaim, and newer snapshots would free none.
 #[test]
-fn no_snapshot_is_taken_for_room_while_one_is_sent() {
+fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     let options = Options::<bench::replicated::Over<raft::Raft>> {
         reclaim_every: 16,
         // A snapshot takes hundreds of such parts.
@@ -537,7 +537,7 @@ fn no_snapshot_is_taken_for_room_while_one_is_sent() {
 
 /// Clients keep writing, so newer snapshots are taken while chunks of one are in flight.
 #[test]
-fn who_was_away_catches_up_while_clients_write() {
+fn a_lagging_machine_catches_up_while_clients_write() {
     let options = Options::<bench::replicated::Over<raft::Raft>> {
         compact_every: 8,
         reclaim_every: 16,

@@ -354,7 +354,7 @@ pub enum Event {
         /// The true outcome.
         truth: Outcome,
     },
-    /// The transaction definitely did not begin, or this node cannot answer an inquiry. The token
+    /// The transaction definitely did not begin, or this node cannot serve an inquiry. The token
     /// [`COORDINATOR_MOVED`] is an exception with a meaning of its own.
     Rejected {
         /// The token of the request.

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_nothing_stays_for_the_check_to_refuse() {
+    fn a_part_of_nothing_stays_for_the_check_to_reject() {
         let parts = [0, 1, 1 << 20].map(|part| part_within(part, 1 << 20));
         assert_eq!(parts, [0, 1, 1 << 17]);
     }

@@ -38,7 +38,7 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     /// Set once the state no longer matches the log. Nothing may be applied after that.
     broken: Option<Broken>,
     outbox: Outbox<A>,
-    /// The number of calls passed to the service and not yet answered.
+    /// The number of calls passed to the service that have no response yet.
     open: usize,
     calls: Arc<Calls>,
     submitted: VecDeque<Submitted>,

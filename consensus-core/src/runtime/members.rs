@@ -262,7 +262,8 @@ async fn change_with_retries<G: Management + ?Sized>(
                 refused = Some(error);
                 sleep(PAUSE).await;
             }
-            // There was no time left to find the leader; the leader's last refusal is more useful to the caller.
+            // There was no time left to find the leader; the leader's last rejection is more useful
+            // to the caller.
             Err(ManageError::NotLeader(None)) if refused.is_some() => {
                 return Err(refused.unwrap_or(ManageError::Unknown));
             }
@@ -288,7 +289,7 @@ mod tests {
     /// Regression: `node --rejoin` gave up at an election, after it had moved the old directory
     /// aside.
     #[tokio::test(start_paused = true)]
-    async fn a_change_whose_answer_is_lost_is_made_again() {
+    async fn a_change_whose_response_is_lost_is_retried() {
         use ManageError::{Impossible, NotLeader, Unknown};
         let ended = async |answers: &[Result<Index, ManageError>]| {
             let mut answers = answers.iter().copied();

@@ -147,7 +147,7 @@ impl PendingCalls {
         is_open
     }
 
-    /// The calls that are neither answered nor abandoned.
+    /// The calls that are neither completed nor abandoned.
     pub(super) fn waiting(&self) -> Vec<CallId> {
         let is_waiting = |(_, entry): &(usize, &Entry)| matches!(entry.state, State::Waiting(_));
         let entries = self.entries.iter().enumerate().filter(is_waiting);

@@ -169,7 +169,7 @@ mod tests {
     /// Regression: the store has cleared itself by then, and appeared to have no keys.
     #[test]
     #[should_panic(expected = "partly updated")]
-    fn a_state_that_has_refused_a_snapshot_is_not_shown() {
+    fn a_state_that_has_rejected_a_snapshot_is_not_shown() {
         let state = Shared::new(KeyValue::default());
         let damaged = [Bytes::from_static(&[0xff])];
         assert!(state.clone().restore(damaged.into_iter()).is_err());

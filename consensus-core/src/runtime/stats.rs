@@ -78,7 +78,7 @@ counters! {
     applied,
     /// Calls passed to the service.
     calls,
-    /// Calls answered.
+    /// Calls that got a response.
     answers,
     /// Calls rejected because a limit was reached.
     refused_busy,
@@ -178,7 +178,7 @@ pub struct Stages {
 }
 
 impl Counts {
-    /// The latency breakdown of the calls. All zero if no call was answered. Meaningful only on a
+    /// The latency breakdown of the calls. All zero if no call got a response. Meaningful only on a
     /// node that serves clients.
     #[must_use]
     pub fn stages_us(&self) -> Stages {

@@ -50,7 +50,7 @@ fn apart() -> Options {
     }
 }
 
-async fn every_call_of_many_clients_is_answered(options: Options) {
+async fn every_call_of_many_clients_completes(options: Options) {
     let nodes = three(&options);
     let mut clients = JoinSet::new();
     for client in 0..20_u64 {
@@ -79,18 +79,18 @@ async fn every_call_of_many_clients_is_answered(options: Options) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_call_is_answered_with_the_service_on_the_pumps_task() {
-    every_call_of_many_clients_is_answered(Options::default()).await;
+async fn every_call_completes_with_the_service_on_the_pumps_task() {
+    every_call_of_many_clients_completes(Options::default()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_call_is_answered_with_the_service_on_its_own_task() {
-    every_call_of_many_clients_is_answered(apart()).await;
+async fn every_call_completes_with_the_service_on_its_own_task() {
+    every_call_of_many_clients_completes(apart()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_call_is_answered_when_a_batch_holds_one_input() {
-    every_call_of_many_clients_is_answered(Options {
+async fn every_call_completes_when_a_batch_holds_one_input() {
+    every_call_of_many_clients_completes(Options {
         batch: 1,
         ..Options::default()
     })
@@ -98,9 +98,9 @@ async fn every_call_is_answered_when_a_batch_holds_one_input() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_is_answered_on_several_threads() {
-    every_call_of_many_clients_is_answered(Options::default()).await;
-    every_call_of_many_clients_is_answered(apart()).await;
+async fn every_call_completes_on_several_threads() {
+    every_call_of_many_clients_completes(Options::default()).await;
+    every_call_of_many_clients_completes(apart()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,7 +119,7 @@ async fn lost_messages_are_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_answers_busy() {
+async fn a_full_queue_responds_busy() {
     let nodes = three(&Options {
         calls_queued: 2,
         ..Options::default()
@@ -138,7 +138,7 @@ async fn a_full_queue_answers_busy() {
 
 /// Otherwise callers that retry immediately would starve the node on a single thread.
 #[tokio::test(start_paused = true)]
-async fn a_refused_caller_waits_for_room_until_the_queue_is_emptied() {
+async fn a_rejected_caller_waits_for_room_until_the_queue_is_emptied() {
     let nodes = three(&Options {
         calls_bytes: 100,
         ..Options::default()
@@ -159,7 +159,7 @@ async fn a_refused_caller_waits_for_room_until_the_queue_is_emptied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn options_with_which_a_node_would_do_nothing_are_refused() {
+async fn options_with_which_a_node_would_do_nothing_are_rejected() {
     let (batch, inbox_messages) = (
         Options {
             batch: 0,
@@ -178,7 +178,7 @@ async fn options_with_which_a_node_would_do_nothing_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_open_calls_than_allowed_answer_busy() {
+async fn more_open_calls_than_allowed_are_rejected_as_busy() {
     let nodes = three(&Options {
         calls_open: 1,
         ..Options::default()
@@ -241,7 +241,7 @@ async fn an_idle_node_sleeps() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_waits_for_open_calls_and_then_says_unknown() {
+async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
     for options in [Options::default(), apart()] {
         let mut nodes = three(&options);
         for node in nodes.drain(1..) {
@@ -314,7 +314,7 @@ async fn a_blocked_service_does_not_delay_agreement() {
     reason = "the service must block meanwhile"
 )]
 #[tokio::test(start_paused = true)]
-async fn a_service_that_does_not_return_keeps_no_node_from_its_end() {
+async fn a_service_that_does_not_return_does_not_block_shutdown() {
     let door = Door::default();
     let mut nodes = cluster::<Toy>(1, &door, &apart()).expect("starts");
     let node = nodes.remove(0);

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_timeout_is_in_force_at_once_and_heartbeats_stay_as_frequent() {
+    fn a_longer_timeout_is_in_force_immediately_and_heartbeats_stay_as_frequent() {
         let (operator, mut pace) = running(150);
         assert!(!pace.look(Time::ZERO));
         operator.send_replace(set(600));

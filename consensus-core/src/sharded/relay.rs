@@ -102,7 +102,7 @@ mod tests {
     /// By the time the first relayed message arrives, the peer has tried the direct link for
     /// `SILENCE`.
     #[test]
-    fn a_machine_that_asks_in_vain_is_told_at_once_that_its_link_is_cut() {
+    fn a_machine_whose_requests_go_unheard_learns_immediately_that_its_link_is_cut() {
         for heard in [None, Some(at(2_000))] {
             let mut reached = Reachability {
                 heard,

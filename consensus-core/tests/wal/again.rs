@@ -64,7 +64,7 @@ fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
 /// Every record reported as durable survives. This includes records that fill their segment
 /// exactly, so that recovery truncates nothing.
 #[test]
-fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_told() {
+fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
     let small = |lsn: u64| payload(lsn);
     let filling = |lsn: u64| vec![lsn as u8; 1500 + 512 * (lsn as usize % 2)];
     let mut cases = 0;
@@ -134,7 +134,7 @@ fn s10_writes_of_any_length_are_continued() {
 /// S3: damage in a released record, in a segment that is kept because of another record, is reported as well.
 /// The log cannot know whether the lost record still mattered.
 #[test]
-fn s3_rot_in_a_released_record_is_named_too() {
+fn s3_corruption_in_a_released_record_is_reported_too() {
     let image = segments(small(), 7);
     let (mut opened, reports) = open(&image);
     // The segment of records 3 and 4 stays: 4 is still needed.
@@ -257,7 +257,7 @@ fn a_large_buffer_is_used_again() {
 /// ST-07: if the record of the newest term and vote is torn, nothing depended on it yet, and the older ones
 /// hold. If it is damaged after that, the node does not start.
 #[test]
-fn st_07_a_torn_hard_state_gives_way_to_the_older_and_a_rotten_one_to_nobody() {
+fn st_07_a_torn_hard_state_falls_back_to_the_older_and_a_corrupt_one_fails_the_start() {
     let newest = groups(&crate::simulated::crashed(), 1)[2] + 40;
     let torn = crate::simulated::crashed();
     torn.damage(&segment(1), |bytes| bytes.truncate(newest));

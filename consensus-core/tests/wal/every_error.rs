@@ -283,8 +283,8 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
     println!("{:?} failed while opening", met.0);
 }
 
-/// S11: while one sync is stalled, new records are accepted, counted and not acknowledged; when the disk goes
-/// on, one more sync covers them all.
+/// S11: while one sync is stalled, new records are accepted, counted and not acknowledged; when the
+/// disk resumes, one more sync covers them all.
 #[test]
 fn s11_a_stalled_disk_acknowledges_nothing_and_catches_up_in_one_sync() {
     let disk = formatted();

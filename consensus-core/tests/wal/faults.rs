@@ -128,7 +128,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
 /// A replica that restarts on a full disk must not see its unwritten records reported as
 /// corruption.
 #[test]
-fn records_that_wait_for_room_are_no_damage() {
+fn records_that_wait_for_space_are_not_reported_as_damage() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
@@ -423,7 +423,7 @@ fn a_release_of_one_group_deletes_nothing_of_another() {
     assert_eq!(found, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
 }
 
-/// A group that released all its records goes on with the next number.
+/// A group that released all its records continues with the next LSN.
 #[test]
 fn a_log_released_to_the_end_keeps_its_numbers() {
     let disk = formatted();

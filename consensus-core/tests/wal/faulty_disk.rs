@@ -228,8 +228,8 @@ impl State {
         self.naming.len() + changes
     }
 
-    /// The disk after its process was killed and the operating system went on: all changes are visible, and
-    /// unsynced ones can still be lost. It has no faults, and is not locked.
+    /// The disk after its process was killed and the operating system kept running: all changes are
+    /// visible, and unsynced ones can still be lost. It has no faults, and is not locked.
     pub(crate) fn killed(&self) -> FaultyDisk {
         let mut image = self.clone();
         image.locked.clear();

@@ -44,7 +44,7 @@ fn replay(name: &str, check: &dyn Fn(&[u8])) {
 }
 
 #[test]
-fn any_edits_of_a_log_are_found_or_harm_nobody() {
+fn any_edits_of_a_log_are_detected_or_harmless() {
     let images = [crashed(), stopped(), segments(small(), 6)];
     let check = |input: &[u8]| {
         let Some((which, edits)) = input.split_first() else {
@@ -79,7 +79,7 @@ fn any_edits_of_a_log_are_found_or_harm_nobody() {
 }
 
 #[test]
-fn any_edits_of_a_snapshot_are_found_or_harm_nobody() {
+fn any_edits_of_a_snapshot_are_detected_or_harmless() {
     let image = FaultyDisk::default();
     snapshots::kept(&image, 5);
     let file = snapshots::the_file(&image);

@@ -59,7 +59,7 @@ pub(crate) fn small() -> Options {
 /// ST-03, S3, on real files: damage in the middle is a typed error that names file, offset and first lost
 /// record. Nothing is cut, and an inspection reports the same.
 #[test]
-fn st_03_rot_in_the_middle_is_named_and_never_cut() {
+fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();
@@ -116,7 +116,7 @@ fn an_inspection_shows_the_segments_that_can_be_read() {
 
 /// ST-03 in every group but the last, of every segment.
 #[test]
-fn rot_in_any_segment_names_the_first_lost_record() {
+fn corruption_in_any_segment_names_the_first_lost_record() {
     let image = segments(small(), 7);
     let mut lsn = 0;
     for number in 1.. {
@@ -326,7 +326,7 @@ fn a_missing_file_is_named() {
 
 /// Each record is found in its place. The last one is sealed only by the next write.
 #[test]
-fn every_record_is_found_where_it_lies() {
+fn every_record_is_found_at_its_offset() {
     for (image, sealed) in [(crashed(), 2), (stopped(), 3), (segments(small(), 3), 3)] {
         let found = places_on(&image, dir()).unwrap();
         assert_eq!(found.len(), 3);

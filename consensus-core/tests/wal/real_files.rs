@@ -194,7 +194,7 @@ fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
 
 /// Release 0.1.0 opens a log only if its identity file has version 1, at byte 12.
 #[test]
-fn a_log_that_the_first_release_must_not_open_says_so_before_the_next_record() {
+fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
@@ -221,7 +221,7 @@ fn a_log_that_the_first_release_must_not_open_says_so_before_the_next_record() {
 
 /// A database may prepare a transaction before the log has a record of it.
 #[test]
-fn a_log_without_a_new_record_says_too_that_the_first_release_must_not_open_it() {
+fn a_log_is_marked_against_the_first_release_even_without_a_new_record() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
     let reports = Reports::default();

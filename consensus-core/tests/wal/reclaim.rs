@@ -105,7 +105,7 @@ fn a_late_release_leaves_no_long_log() {
 
 /// On a full disk, any freed space helps.
 #[test]
-fn a_full_disk_asks_for_reclaiming_all_the_same() {
+fn a_full_disk_still_requests_a_reclaim() {
     let disk = formatted();
     let mut registers = Registers::new(&disk);
     while registers.reclaim() {}

@@ -187,7 +187,7 @@ fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
 
 /// Abandoning it therefore does not wait for the disk.
 #[test]
-fn a_snapshot_that_is_given_up_is_not_synced() {
+fn an_abandoned_snapshot_is_not_synced() {
     let disk = FaultyDisk::default();
     let store = store(&disk);
     let syncs = disk.state().faults.syncs;
@@ -220,7 +220,7 @@ fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reade
 
 /// A full ZFS cannot delete files, and a file on a network share may be in use.
 #[test]
-fn a_file_that_cannot_be_deleted_stops_nothing_and_goes_later() {
+fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
     let disk = FaultyDisk::default();
     kept(&disk, 5);
     kept(&disk, 7);

@@ -134,7 +134,7 @@ fn a_node_that_lags_behind_may_take_over() {
 }
 
 /// MP-13: a chain of three, the leader at one end. Its follower at the other end has no reason to
-/// campaign, for the node between has heard the leader; and it learns through that node.
+/// campaign, because the middle node has heard from the leader; and it learns through that node.
 #[test]
 fn a_chain_keeps_its_leader() {
     let (mut cluster, leader) = settled(3);
@@ -158,7 +158,7 @@ fn a_chain_keeps_its_leader() {
 }
 
 #[test]
-fn a_leader_that_reaches_no_quorum_steps_down_and_says_so() {
+fn a_leader_that_reaches_no_quorum_steps_down_and_reports_it() {
     let (mut cluster, leader) = settled(3);
     for node in others(3, leader) {
         cluster.cut(leader, node);

@@ -32,7 +32,7 @@ fn led(count: u16) -> Cluster {
 }
 
 #[test]
-fn a_leader_is_elected_in_one_round_trip_and_says_so() {
+fn a_leader_is_elected_in_one_round_trip_and_announces_it() {
     for count in [3, 5, 7] {
         let mut cluster = candidate(count);
         cluster.run(Duration::from_millis(2));
@@ -86,8 +86,8 @@ fn reads_cost_two_messages_a_peer_and_no_write() {
     }
 }
 
-/// 24 commands of 1 MB from a leader whose links need `millis` for each. How often they were sent, for each
-/// of the two other nodes.
+/// Proposes 24 commands of 1 MB at a leader whose links need `millis` for each. Returns how often
+/// they were sent to each of the two other nodes.
 fn sent_over_slow_links(millis: u64) -> f64 {
     const COMMAND: usize = 1_000_000;
     let mut cluster = Cluster::new(3, Options::default());

@@ -1,4 +1,4 @@
-//! Limits at their ends.
+//! Limits at their extreme values.
 
 use consensus_core::{Members, NodeId};
 use multipaxos::{Config, Options};

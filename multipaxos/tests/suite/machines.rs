@@ -47,7 +47,7 @@ fn command(chance: &mut Chance) -> Vec<u8> {
 }
 
 #[test]
-fn a_right_state_machine_passes_forty_seeds() {
+fn a_correct_state_machine_passes_forty_seeds() {
     let sum = run_machine::<MultiPaxos, Newest>(0..40, command);
     println!(
         "{} events, {:?}, {:?}",

@@ -144,7 +144,7 @@ fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
     );
 }
 
-/// Each planted bug breaks one sentence of the paper; each has to be found. Run by
+/// Each planted bug violates one rule of the paper, and the checker must find it. Run by
 /// `cargo test -p multipaxos --features faults`.
 #[cfg(feature = "faults")]
 mod planted {

@@ -140,7 +140,7 @@ fn a_hole_is_filled_with_a_no_op() {
 
 /// MP-02: the old leader comes back with its value in the hole, and adopts the no-op.
 #[test]
-fn an_old_leader_gives_its_value_in_a_filled_hole_up() {
+fn an_old_leader_drops_its_value_in_a_filled_hole() {
     let old = ballot(1, 1);
     let mut cluster = Cluster::new(3, quiet());
     let promised = Record::Promised { ballot: old };
@@ -194,7 +194,7 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
     assert_eq!(commands, ["a", "b", "c", "d"]);
 }
 
-/// An acceptor that cannot report everything in one message says so.
+/// An acceptor that cannot report everything in one message marks its promise as incomplete.
 #[test]
 fn a_long_promise_comes_in_pages() {
     let options = Options {
@@ -249,8 +249,8 @@ fn manifest(index: u64, ballot: Ballot) -> Manifest {
     }
 }
 
-/// MP-06: an acceptor that has trimmed the requested slots says so and sends its snapshot; it never
-/// reports them as empty.
+/// MP-06: an acceptor that has trimmed the requested slots reports that and sends its snapshot; it
+/// never reports them as empty.
 #[test]
 fn a_trimmed_acceptor_sends_its_snapshot() {
     let mut cluster = Cluster::new(3, quiet());
@@ -373,7 +373,7 @@ fn a_read_waits_for_a_quorum_that_still_obeys() {
     assert!(cluster.events(2).any(|event| *event == fresh));
 }
 
-/// An acceptor rejects a ballot below its promise, and says so [Lamport01 §2.4].
+/// An acceptor rejects a ballot below its promise, and notifies the proposer [Lamport01 §2.4].
 #[test]
 fn an_acceptor_never_accepts_below_its_promise() {
     let mut cluster = Cluster::new(3, quiet());
@@ -400,7 +400,7 @@ fn an_acceptor_never_accepts_below_its_promise() {
     assert!(cluster.told(2).is_empty());
 }
 
-/// Each claim fails where the bug it warns of is planted.
+/// Each test of a claim fails when the corresponding bug is planted.
 #[cfg(feature = "faults")]
 mod planted {
     use multipaxos::PlantedBug;

@@ -41,7 +41,7 @@ fn an_idle_group_costs_next_to_nothing() {
 /// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
 /// healed core, and linearizability.
 #[test]
-fn quiescent_groups_keep_every_promise_under_faults() {
+fn quiescent_groups_keep_every_guarantee_under_faults() {
     let rests = Rc::new(Cell::new(0_u64));
     for seed in 0..400 {
         let prepare: fn(&mut MultiPaxos) = match seed % 3 {
@@ -126,7 +126,7 @@ fn no_order_of_reports_and_messages_leaves_a_group_asleep() {
 }
 
 #[test]
-fn groups_that_fail_together_with_their_machines_keep_every_promise() {
+fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
     let mut sum = Outcome::default();
     for seed in 0..40 {
         let outcome = run_groups::<MultiPaxos>(seed, &Settings::default(), 4, &|_| {}, None);

@@ -204,7 +204,7 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     assert_eq!(rejections(&cluster, late), [behind]);
 }
 
-/// The slots go on where they were, and so do the members' contexts.
+/// Slot numbers continue across a change, and members keep their contexts.
 #[test]
 fn the_log_continues_and_members_carry_their_context() {
     let (mut cluster, leader) = settled(3, narrow());
@@ -238,7 +238,7 @@ fn the_log_continues_and_members_carry_their_context() {
 /// M3: a leader that is no longer a voter transfers leadership. It does not campaign again,
 /// although it reaches a quorum of its former group.
 #[test]
-fn a_removed_leader_hands_over_and_disturbs_nobody() {
+fn a_removed_leader_hands_over_and_disrupts_no_node() {
     let (mut cluster, leader) = settled(3, narrow());
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);

@@ -300,7 +300,7 @@ fn with_two_disks_lost() -> Cluster {
 }
 
 #[test]
-fn a_snapshot_makes_no_blank_disk_welcome() {
+fn a_snapshot_does_not_admit_a_blank_disk() {
     let mut cluster = with_two_disks_lost();
     let lacks = Reason::TooFarBehind { node: NodeId(3) };
     add(&mut cluster, 1, 5);

@@ -258,11 +258,11 @@ fn a_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
 }
 
 #[test]
-fn a_leader_that_removes_itself_says_when_that_is_done() {
+fn a_leader_that_removes_itself_reports_completion() {
     a_leader_responds_after(MemberChange::Remove);
 }
 
 #[test]
-fn a_leader_that_demotes_itself_says_when_that_is_done() {
+fn a_leader_that_demotes_itself_reports_completion() {
     a_leader_responds_after(MemberChange::Demote);
 }

@@ -18,7 +18,7 @@ fn replay(outcome: &Outcome) -> String {
 
 /// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
 #[test]
-fn three_hundred_seeds_keep_every_promise() {
+fn three_hundred_seeds_keep_every_guarantee() {
     let sum = hold::<MultiPaxos>(0..300, &Settings::default(), &|_| {});
     sum.assert_busy(12, 10_000);
 }
@@ -137,7 +137,7 @@ fn replicas_that_fall_behind_catch_up_by_snapshots() {
     );
 }
 
-/// One seed decides everything.
+/// The seed determines the whole run.
 #[test]
 fn the_same_seed_takes_the_same_steps() {
     repeats::<MultiPaxos>(1_000..1_020);
@@ -149,11 +149,12 @@ mod planted {
     use consensus_core::sim::first_violation;
     use multipaxos::{Options, PlantedBug};
 
-    /// How many seeds each planted bug may survive. A late acceptance has to arrive when its receiver
-    /// leads again and another node's value has taken the slot meanwhile: that is left to the model
-    /// checker, which finds it (`tests/suite/model.rs`). A stale read needs a leader that is asked
-    /// between its successor's first write and the moment at which it notices that it reaches no quorum:
-    /// leases are left to their scenarios (`testdata/mp10_*`), for it takes about 700 seeds.
+    /// How many seeds each planted bug may survive. A late acceptance has to arrive when its
+    /// receiver leads again and another node's value has taken the slot meanwhile: that is left to
+    /// the model checker, which finds it (`tests/suite/model.rs`). A stale read needs a leader that
+    /// is asked between its successor's first write and the moment at which it notices that it
+    /// reaches no quorum: leases are left to their scenarios (`testdata/mp10_*`), because finding
+    /// it takes about 700 seeds.
     const fn bound(fault: PlantedBug) -> Option<u64> {
         match fault {
             PlantedBug::PromiseBeforeDisk => Some(20),

@@ -37,7 +37,7 @@ impl SnapshotKeeper for Disk {
     }
 }
 
-/// A state that does nothing but follow snapshots.
+/// A state machine that only restores snapshots.
 impl Service<MultiPaxos> for Disk {
     fn call(&mut self, _: Time, _: Call, _: &mut Outbox<MultiPaxos>) {}
 

@@ -84,7 +84,7 @@ impl Participation {
     /// Whether a client request has to go to another node. Two atomic loads in the usual case.
     pub(super) fn is_cut_off(&self) -> bool {
         // A replicated log rejects requests by itself while it has no leader. Other protocols would
-        // keep the client waiting for a quorum, or answer from an empty local state.
+        // keep the client waiting for a quorum, or respond from an empty local state.
         self.contract != Contract::ReplicatedLog && self.obstacle().is_some()
     }
 

@@ -48,7 +48,7 @@ fn host(text: &str) -> HostAddress {
 
 /// When a node has two addresses, the slower handshake is abandoned once the other succeeds.
 #[tokio::test]
-async fn a_handshake_that_the_other_side_gives_up_has_not_failed() {
+async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     one.endpoint.serve(Echo, String::new);
@@ -247,7 +247,7 @@ fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace
 /// `localhost` often has both. A failed handshake would send the operator looking for a bad
 /// certificate.
 #[tokio::test]
-async fn a_node_that_is_down_is_no_failed_handshake_though_its_name_has_two_kinds_of_address() {
+async fn a_node_that_is_down_is_not_a_failed_handshake_though_its_name_has_two_kinds_of_address() {
     let ca = authority();
     let names = Names::default();
     let (_silent, silence) = nobody();
@@ -289,7 +289,7 @@ async fn a_client_waits_for_a_slow_name_server() {
 }
 
 #[tokio::test]
-async fn a_call_to_a_node_whose_name_cannot_be_resolved_says_so() {
+async fn a_call_to_a_node_whose_name_cannot_be_resolved_reports_it() {
     let identity = authority().issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
@@ -300,7 +300,7 @@ async fn a_call_to_a_node_whose_name_cannot_be_resolved_says_so() {
 }
 
 #[tokio::test]
-async fn a_call_to_where_no_node_can_be_says_so() {
+async fn a_call_to_an_invalid_address_reports_it() {
     let ca = authority();
     let identity = ca.issue(Role::Client).unwrap();
     let everywhere = [(NodeId(1), ([0, 0, 0, 0], 7000).into())].into();

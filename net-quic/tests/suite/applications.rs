@@ -150,7 +150,7 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_that_holds_up_a_thread_of_tokio_is_told_the_way_out() {
+async fn an_application_that_blocks_a_tokio_thread_is_told_the_remedy() {
     let cluster = TestDir::new(1);
     let machine = Waits { in_place: false };
     let node = cluster.start::<Raft, _>(NodeId(1), machine).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The client must get the node's reason, not just "closed". With several threads, the node's hello
 /// must not be sent before the decision, or the request would be lost with the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_turned_away_learns_why() {
+async fn a_rejected_client_learns_why() {
     let ca = authority();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.clients_of_one = 1;
@@ -37,7 +37,7 @@ async fn a_client_that_is_turned_away_learns_why() {
 /// Another node keeps redirecting it to the leader. It must back off and report the rejection,
 /// instead of making hundreds of handshakes and reporting that no leader is known.
 #[test]
-fn a_client_that_the_leader_alone_turns_away_learns_why_and_does_not_press_it() {
+fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
     in_virtual_time(async {
         struct Follows;
         impl Gateway for Follows {

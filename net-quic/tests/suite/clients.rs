@@ -426,7 +426,7 @@ fn an_operator_isolates_a_node_and_heals_it_again() {
 
 /// A client's certificate names its cluster, and it sends no requests to a node of another.
 #[tokio::test]
-async fn a_client_of_another_authority_reaches_nobody() {
+async fn a_client_of_another_authority_reaches_no_node() {
     let (ca, other) = (authority(), ClusterCa::generate(CLUSTER).unwrap());
     let one = serving(&ca, 1);
     let client = client(&other, Role::Client, &[&one]);

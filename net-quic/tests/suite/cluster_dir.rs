@@ -148,7 +148,7 @@ async fn a_node_of_a_cluster_for_a_test_restarts_from_a_snapshot() {
 }
 
 #[test]
-fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
+fn an_invalid_certificate_file_does_not_block_other_renewals() {
     let cluster = TestDir::new(1);
     let file = |name: &str| cluster.path().join(name);
     // macOS leaves such files behind.

@@ -55,7 +55,7 @@ async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
 
 /// While a node does not read, requests queue at the client, and cancelling does not dequeue them.
 #[tokio::test]
-async fn calls_that_were_given_up_fill_only_so_much_memory() {
+async fn abandoned_calls_use_bounded_memory() {
     struct Hangs;
     impl Gateway for Hangs {
         async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {

@@ -119,7 +119,7 @@ async fn a_certificate_that_proves_nothing_is_rejected() {
 /// X9: revoking a certificate, without a restart, closes its connections immediately and fails its
 /// handshakes. Other connections are not affected.
 #[tokio::test]
-async fn a_revoked_certificate_is_turned_out_and_not_let_in_again() {
+async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
     let ca = authority();
     let own = node_identity(&ca, 1);
     let stolen = node_identity(&ca, 2);
@@ -231,7 +231,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
 
 /// X9: operators monitor this value, so that no certificate expires unnoticed.
 #[tokio::test]
-async fn a_node_says_how_long_its_certificate_lasts() {
+async fn a_node_reports_the_lifetime_of_its_certificate() {
     let ca = authority();
     let one = node(&ca, 1, 1);
     let day = Duration::from_secs(24 * 3600);
@@ -264,7 +264,7 @@ impl tracing::Subscriber for Lines {
 
 /// NW-02: forty attempts are all counted, but logged only once.
 #[tokio::test]
-async fn nw_02_a_stranger_who_knocks_again_and_again_fills_no_log() {
+async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
     let lines = Arc::new(AtomicU64::new(0));
     let _logged = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
@@ -295,7 +295,7 @@ async fn nw_02_a_stranger_who_knocks_again_and_again_fills_no_log() {
 
 /// X5, X8: packets that are not QUIC, some of which resemble it.
 #[tokio::test]
-async fn packets_of_noise_disturb_nobody() {
+async fn random_packets_have_no_effect() {
     let ca = authority();
     let mut one = node(&ca, 1, 1);
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
@@ -361,7 +361,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
 /// X6, X8: one address fills its handshake quota and stalls. A client from another address is still
 /// served.
 #[tokio::test]
-async fn x8_one_address_cannot_keep_others_from_the_door() {
+async fn x8_one_address_cannot_block_the_handshakes_of_others() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.handshakes_unvalidated = 4;
@@ -435,7 +435,7 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
 
 /// X6: a client that leaks connections uses up only the slots of its own certificate.
 #[tokio::test]
-async fn x6_one_certificate_cannot_take_all_the_places_of_clients() {
+async fn x6_one_certificate_cannot_take_all_client_slots() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.clients = 8;

@@ -173,7 +173,7 @@ async fn an_operator_cannot_speak_to_peers() {
 }
 
 #[tokio::test]
-async fn a_node_is_no_client() {
+async fn a_node_cannot_connect_as_a_client() {
     let identity = |ca: &ClusterCa| node_identity(ca, 2);
     check(
         identity,
@@ -298,7 +298,7 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
 
 /// X6, NW-05: one byte of a frame, then silence. A trickle of bytes does not reset the deadline.
 #[tokio::test]
-async fn a_frame_that_is_begun_and_not_ended_times_out() {
+async fn an_incomplete_frame_times_out() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(60);
@@ -346,7 +346,7 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
 
 /// X6: a connection that never sends a hello.
 #[tokio::test]
-async fn a_silent_newcomer_is_turned_out() {
+async fn a_connection_without_a_hello_is_closed() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.handshake_deadline = Duration::from_secs(2);
@@ -388,7 +388,7 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
 /// X8: while many handshakes are in progress, a new connection is accepted after validating its
 /// address.
 #[tokio::test]
-async fn newcomers_prove_their_address_when_many_are_at_the_door() {
+async fn new_connections_validate_their_address_while_many_handshakes_are_pending() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 2), 2, 1);
     settings.limits.handshakes_unvalidated = 0;

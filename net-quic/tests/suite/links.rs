@@ -212,7 +212,7 @@ impl Inbound<Message> for Behind {
 
 /// If truncated, the last message of a busy connection would be logged as malformed.
 #[tokio::test]
-async fn a_message_that_is_on_its_way_when_its_connection_is_replaced_arrives_whole() {
+async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_whole() {
     let ca = authority();
     let settings = |id: u16| {
         let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);

@@ -8,7 +8,7 @@ use raft::Raft;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_tells_of_members_that_join_and_of_its_own_end() {
+async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     let (one, four) = (NodeId(1), NodeId(4));
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Everything::default()).await;
     let mut changes = cluster.node(one).group_changes();

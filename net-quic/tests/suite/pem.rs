@@ -280,7 +280,7 @@ fn small_keys_are_read_without_pem_too() {
 }
 
 #[test]
-fn a_certificate_that_nobody_would_accept_is_rejected_with_its_file_and_dates() {
+fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates() {
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();

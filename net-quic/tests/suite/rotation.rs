@@ -20,7 +20,7 @@ const SHORT: Duration = Duration::from_secs(6);
 
 /// NW-09.
 #[tokio::test]
-async fn a_connection_ends_with_its_certificate() {
+async fn a_connection_closes_when_its_certificate_expires() {
     let ca = authority();
     let now = SystemTime::now();
     let soon = now + SHORT;

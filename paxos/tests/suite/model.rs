@@ -1,5 +1,6 @@
-//! Model checking: every order of two duelling proposers, three acceptors, their disks and a crash, by
-//! the production code. Rounds are bounded by the timers that may fire: nothing else begins one again.
+//! Model checking: every order of two duelling proposers, three acceptors, their disks and a crash,
+//! by the production code. The bound on timers bounds the rounds, because only a timer starts a new
+//! round.
 
 use bytes::Bytes;
 use consensus_core::contract::register::{Event, Instance, Request, Version};
@@ -28,7 +29,7 @@ fn read(token: u64) -> Request {
     }
 }
 
-/// Asks no more members than a quorum needs and gives a ballot up at the first rejection: the same
+/// Asks no more members than a quorum needs and abandons a ballot at the first rejection: the same
 /// decisions in the fewest messages, so that rounds and crashes fit into the bounds.
 fn frugal() -> Options {
     Options {
@@ -175,7 +176,7 @@ fn a_read_beside_a_proposal_returns_only_a_chosen_value() {
     found.assert_complete("a read beside a proposal", 20_000, &["y is chosen"]);
 }
 
-/// Each planted bug breaks one sentence of the paper; each has to be found. Run by
+/// Each planted bug violates one rule of the paper, and the checker must find it. Run by
 /// `cargo test -p paxos --features faults`.
 #[cfg(feature = "faults")]
 mod planted {
@@ -219,7 +220,7 @@ mod planted {
     }
 
     #[test]
-    fn a_wrong_reason_to_overtake_the_disk_is_found() {
+    fn an_invalid_early_send_is_found() {
         finds(PlantedBug::WrongEarly, frugal(), CRASH, &duel());
     }
 

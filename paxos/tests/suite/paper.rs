@@ -24,7 +24,7 @@ fn a_decision_takes_four_messages_a_peer_and_one_to_tell_it() {
     }
 }
 
-/// Thriftily 4(Q−1) at the proposer: only a quorum is asked.
+/// A thrifty proposer needs 4(Q−1) messages: only a quorum is asked.
 #[test]
 fn a_thrifty_decision_asks_only_a_quorum() {
     for (n, q) in [(3, 2), (5, 3), (7, 4)] {
@@ -36,7 +36,8 @@ fn a_thrifty_decision_asks_only_a_quorum() {
     }
 }
 
-/// A thrifty question that stays unanswered goes to all members, and the next one avoids the silent ones.
+/// A thrifty request without a response is resent to all members, and the next one avoids the
+/// silent ones.
 #[test]
 fn a_thrifty_proposer_asks_the_others_when_a_peer_is_silent() {
     let mut c = with(3, thrifty());
@@ -58,8 +59,8 @@ fn thrifty() -> Options {
     }
 }
 
-/// Prepare and accept leave before this node's own disk is done, under the ballot whose boot is
-/// durable; but nothing is chosen that only memory holds.
+/// Prepare and accept are sent before this node's own sync completes, because the ballot's boot
+/// number is durable. But an acceptance that is only in memory does not count.
 #[test]
 fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     let mut c = cluster(3);
@@ -296,7 +297,7 @@ fn px_09_acceptances_of_different_ballots_are_not_added_up() {
 }
 
 /// Plays duelling proposers: each one's prepare reaches the acceptors between the other's prepare
-/// and accept. How many rounds it took until something was chosen, at most `most`.
+/// and accept. Returns the number of rounds until a value was chosen, at most `most`.
 fn duel(backoff: Backoff, most: usize) -> Option<usize> {
     let mut c = with(
         3,

@@ -134,7 +134,8 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     c.deliver(1, 2, "Prepare");
     c.deliver(3, 2, "Query");
     c.deliver(2, 3, "Report");
-    // Nothing accepted in either report: "nothing chosen" is right, for the read began before.
+    // Nothing accepted in either report: "nothing chosen" is correct, because the read began
+    // earlier.
     assert_eq!(c.newest(3, token), Some((0, &b""[..])));
     // A read that begins now finds it.
     let token = c.read(3);

@@ -8,7 +8,7 @@ fn corpus() -> Corpus<Paxos, RegisterWords> {
     Corpus::new(env!("CARGO_MANIFEST_DIR"), Options::set)
 }
 
-/// `SCENARIO_SVG=directory` keeps the drawing, to be looked at.
+/// `SCENARIO_SVG=directory` saves the drawing for inspection.
 #[test]
 fn a_scenario_is_drawn_with_its_title() {
     let transcript = corpus().check("px10_duelling_proposers");
@@ -44,7 +44,7 @@ fn an_emptied_disk_and_a_new_read_make_a_node_forget_a_learned_value() {
     ] {
         let text = format!("{CHOSEN}\n{steps}\n{last}");
         let error = play::<Paxos, RegisterWords>(&text).expect_err(&text);
-        // The same words may stand further up, where they hold.
+        // The same expectation may appear on an earlier line, where it holds.
         let at = (error.line, error.text.as_str());
         assert_eq!(at, (text.lines().count(), last), "{}", error.reason);
     }
@@ -65,7 +65,7 @@ consensus_core::scenario_tests! { corpus() =>
     px17_same_round_different_nodes
 }
 
-/// Each scenario fails where the bug it warns of is planted: the story is the right one.
+/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
 #[cfg(feature = "faults")]
 #[test]
 fn every_scenario_catches_its_bug() {

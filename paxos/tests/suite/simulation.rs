@@ -5,20 +5,20 @@ use paxos::Paxos;
 
 /// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
 #[test]
-fn three_hundred_seeds_keep_every_promise() {
+fn three_hundred_seeds_keep_every_guarantee() {
     let sum = hold::<Paxos>(0..300, &Settings::default(), &|_| {});
     sum.assert_busy(12, 10_000);
 }
 
-/// One seed decides everything.
+/// The seed determines the whole run.
 #[test]
 fn the_same_seed_takes_the_same_steps() {
     repeats::<Paxos>(1_000..1_020);
 }
 
-/// Keeping a trace for people does not change a run.
+/// Recording a trace does not change a run.
 #[test]
-fn looking_does_not_disturb() {
+fn tracing_does_not_change_a_run() {
     let seen = Settings {
         trace: true,
         ..Settings::default()

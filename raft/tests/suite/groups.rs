@@ -91,7 +91,7 @@ impl Machine {
 }
 
 #[test]
-fn groups_fail_together_with_their_machines_and_keep_every_promise() {
+fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
     let (mut sum, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
     for seed in 0..60 {
         let machines = Rc::new(RefCell::new(BTreeMap::<NodeId, Machine>::new()));

@@ -1,4 +1,4 @@
-//! Limits at their ends.
+//! Limits at their extreme values.
 
 use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{

@@ -134,7 +134,7 @@ fn command(chance: &mut Chance) -> Vec<u8> {
 }
 
 #[test]
-fn a_right_state_machine_passes_a_thousand_seeds() {
+fn a_correct_state_machine_passes_a_thousand_seeds() {
     let sum = run_machine::<Raft, Store>(0..1_000, command);
     println!(
         "{} events, {:?}, {:?}",

@@ -124,7 +124,7 @@ fn blank_disks_neither_campaign_nor_vote() {
     );
 }
 
-/// Each planted bug breaks one sentence of the paper; each has to be found. Run by
+/// Each planted bug violates one rule of the paper, and the checker must find it. Run by
 /// `cargo test -p raft --features faults`.
 #[cfg(feature = "faults")]
 mod planted {

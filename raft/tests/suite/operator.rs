@@ -7,7 +7,7 @@ use consensus_core::sim::{
 use raft::Raft;
 
 #[test]
-fn any_history_of_members_and_disks_keeps_every_promise() {
+fn any_history_of_members_and_disks_keeps_every_guarantee() {
     let run = |seed| run_with_operator::<Raft>(seed, &Settings::default(), OperatorRun::default());
     let done = hold_with_operator(0..250, run);
     for (name, count) in done.counts() {
@@ -16,7 +16,7 @@ fn any_history_of_members_and_disks_keeps_every_promise() {
 }
 
 #[test]
-fn so_it_does_on_hosts_of_groups() {
+fn any_history_on_hosts_of_groups_keeps_every_guarantee() {
     let settings = Settings::default();
     let run = |seed| run_groups_with_operator::<Raft>(seed, &settings, 3, OperatorRun::default());
     let done = hold_with_operator(0..20, run);

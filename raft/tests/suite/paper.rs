@@ -16,7 +16,7 @@ fn a_majority_of_votes_elects() {
 
 /// §3.4, election safety: a split vote elects no leader, and a later term elects one.
 #[test]
-fn a_split_vote_elects_nobody_in_its_term() {
+fn a_split_vote_elects_no_leader_in_its_term() {
     play(&format!(
         "nodes 4 {OFF}\n{}{}deliver a->c RequestVote\ndeliver b->d RequestVote\ndeliver c->a Vote
          deliver d->b Vote\nexpect status a role: Candidate\nexpect status b role: Candidate
@@ -82,7 +82,7 @@ fn a_restart_forgets_nothing() {
 /// §3.9: timeouts are randomized, so split votes do not repeat forever, and groups of any size
 /// elect a leader.
 #[test]
-fn randomised_timeouts_elect_somebody() {
+fn randomised_timeouts_elect_a_leader() {
     for n in [2, 3, 4, 5, 7] {
         play(&format!("nodes {n} {OFF}\nuntil agreed"));
         play(&format!("nodes {n}\nuntil agreed"));
@@ -153,7 +153,7 @@ fn leadership_is_handed_over_within_a_term_change() {
 
 /// §9.6: a pre-vote that no node grants raises no term.
 #[test]
-fn a_pre_vote_in_vain_raises_no_term() {
+fn a_failed_pre_vote_raises_no_term() {
     play(&format!(
         "nodes 3\nelect a\ndeliver all\n{}deliver all\nexpect status c term: 1\nexpect status a role: Leader, term: 1",
         timeout('c')

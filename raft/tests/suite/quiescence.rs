@@ -45,7 +45,7 @@ fn an_idle_group_costs_next_to_nothing() {
 /// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
 /// healed core, and linearizability.
 #[test]
-fn quiescent_groups_keep_every_promise_under_faults() {
+fn quiescent_groups_keep_every_guarantee_under_faults() {
     let (rests, wakes) = (Rc::new(Cell::new(0_u64)), Rc::new(Cell::new(0_u64)));
     for seed in 0..400_u64 {
         let prepare: fn(&mut Raft) = match seed % 3 {

@@ -215,7 +215,7 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
 
 /// Its accepted calls wait until it hears from the others, and new clients must not wait with them.
 #[test]
-fn a_deposed_leader_sends_clients_on_also_when_it_takes_no_more_calls() {
+fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
     let limits = Limits {
         calls_max: 1,
         ..Limits::default()

@@ -21,7 +21,7 @@ fn replay(outcome: &Outcome) -> String {
 
 /// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
 #[test]
-fn three_hundred_seeds_keep_every_promise() {
+fn three_hundred_seeds_keep_every_guarantee() {
     let sum = hold::<Raft>(0..300, &Settings::default(), &|_| {});
     assert!(
         sum.faults.len() >= 12,
@@ -196,7 +196,7 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
 }
 
 /// Without the quorum check a leader that receives no messages stays leader for as long as its own
-/// arrive, so progress is only owed where links work in both directions or in none.
+/// arrive, so progress is required only where links work in both directions or in none.
 #[test]
 fn without_the_quorum_check_safety_holds() {
     let unchecked = |options: &mut raft::Options| {
@@ -210,7 +210,7 @@ fn without_the_quorum_check_safety_holds() {
     }
 }
 
-/// One seed decides everything.
+/// The seed determines the whole run.
 #[test]
 fn the_same_seed_takes_the_same_steps() {
     let hashes = |_| -> Vec<_> {

@@ -11,11 +11,11 @@ use std::time::Duration;
 use threephase::{Mode, Options, ThreePhase};
 
 const DELAY: Duration = Duration::from_millis(1);
-/// Short enough to change no order, so that delays and syncs can be read from a moment.
+/// Short enough not to reorder events, so that the time of an event shows its delays and syncs.
 const SYNC: Duration = Duration::from_micros(1);
 
-/// One transaction over nodes `first` to `first + n - 1`; all vote yes but, if so, the last. Node 1
-/// coordinates.
+/// One transaction over nodes `first` to `first + n - 1`; all vote yes, except optionally the last.
+/// Node 1 coordinates.
 fn bill(mode: Mode, first: u16, n: u16, all: bool) -> Bill {
     let options = Options {
         mode,
@@ -40,7 +40,7 @@ fn bill(mode: Mode, first: u16, n: u16, all: bool) -> Bill {
     bill.expect("nothing stands in the way")
 }
 
-/// How many delays and how many syncs one after the other are in a moment.
+/// The number of message delays and of sequential syncs up to a point in time.
 fn parts(moment: Duration) -> (u128, u128) {
     let (delay, sync) = (DELAY.as_nanos(), SYNC.as_nanos());
     let nanos = moment.as_nanos();
@@ -76,9 +76,9 @@ fn apart_it_takes_five_delays_and_six_messages_each() {
     }
 }
 
-/// Co-located, the first participant being the coordinator: every round costs one message less, and no
-/// sync more is on the path: others are asked for their pre-commits while the coordinator's own is
-/// written.
+/// Co-located, the first participant being the coordinator: every round costs one message less, and
+/// there is no additional sync on the critical path: others are asked for their pre-commits while
+/// the coordinator's own is written.
 #[test]
 fn co_located_every_round_is_one_message_less() {
     for n in [3, 5, 7] {

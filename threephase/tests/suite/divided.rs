@@ -97,7 +97,7 @@ fn an_older_attempt_is_reported(fault: Option<PlantedBug>) -> Cluster {
 
 #[test]
 #[should_panic(expected = "ac1_agreement")]
-fn th14_an_older_attempt_that_is_heeded_divides_a_quorum() {
+fn th14_an_older_attempt_that_is_accepted_divides_a_quorum() {
     let mut c = an_older_attempt_is_reported(Some(PlantedBug::IgnoresAttempts));
     deliver(&mut c, 3, 1, |m| matches!(m, Message::PreCommit { .. }));
     deliver(&mut c, 1, 3, |m| matches!(m, Message::Attempted { .. }));

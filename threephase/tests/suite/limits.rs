@@ -73,7 +73,8 @@ fn a_node_that_another_coordinator_reaches_may_be_unreachable_all_the_same() {
     );
 }
 
-/// A coordinator that is no participant is told the outcome by one that has timed out, and has nothing to remember.
+/// A coordinator that is not a participant learns the outcome from a participant that has timed
+/// out, and has nothing to remember.
 #[test]
 fn a_coordinator_remembers_no_part_that_it_never_had() {
     let mut c = Cluster::<ThreePhase>::new(3, &Options::default());
@@ -117,7 +118,7 @@ fn the_work_of_a_transaction_that_is_over_is_dropped() {
 }
 
 #[test]
-fn time_outs_may_be_as_long_as_they_can_be() {
+fn timeouts_may_have_their_maximum_values() {
     let long = Options {
         votes: Duration::MAX,
         ..Options::default()

@@ -61,7 +61,7 @@ fn a_quorum_of_two_has_one_outcome_through_a_crash() {
 
 /// Inside the assumptions of classic mode: no node times out while the others live.
 #[test]
-fn classic_mode_has_one_outcome_while_nobody_is_silent() {
+fn classic_mode_has_one_outcome_while_no_node_is_silent() {
     let bounds = Bounds { alarms: 0, ..CALM };
     let found = explore(&options(Mode::Classic), 3, bounds);
     found.assert_complete("classic", 100, &["aborted"]);
@@ -87,7 +87,7 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
 
 /// Outside them, TH-04: timers that fire although the others live, and two of them divide it.
 #[test]
-fn classic_mode_divides_when_the_living_are_taken_for_failed() {
+fn classic_mode_divides_when_live_nodes_are_suspected() {
     // The coordinator times out on node 2; node 2 on the coordinator, twice.
     let bounds = Bounds { alarms: 3, ..CALM };
     let found = explore(&options(Mode::Classic), 2, bounds);
@@ -128,7 +128,7 @@ mod planted {
     }
 
     #[test]
-    fn consent_taken_from_silence_is_found() {
+    fn a_missing_vote_counted_as_yes_is_found() {
         finds(PlantedBug::SilenceIsConsent, Mode::Quorum, 3, CALM);
     }
 

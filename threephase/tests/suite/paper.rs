@@ -1,5 +1,5 @@
 //! Claims of the literature, a test each, on a cluster whose every step the test decides. The
-//! cluster judges every safety property after every step.
+//! cluster checks every safety property after every step.
 
 use bytes::Bytes;
 use consensus_core::{
@@ -24,7 +24,7 @@ fn cluster(nodes: u16, mode: Mode) -> Cluster {
 
 const MODES: [Mode; 2] = [Mode::Classic, Mode::Quorum];
 
-/// The transaction of these stories.
+/// The transaction that these tests use.
 const T: Transaction = first(1);
 
 /// A transaction over all nodes, after `deliveries` messages have arrived.
@@ -58,11 +58,12 @@ fn length(nodes: u16, mode: Mode) -> usize {
         .expect("it ends")
 }
 
-/// `node` times out, `down` being silent: it campaigns, and waits for reports as long as it does.
+/// `node` times out while `down` are silent. It campaigns, and waits for their reports until its
+/// timer fires.
 fn campaign(c: &mut Cluster, node: u16, down: &[u16]) {
     c.expire(node, Timer::Participant(T));
     c.settle_without(down);
-    // Once for the reports of the silent, once for their acknowledgements.
+    // Once for the reports of the silent nodes, once for their acknowledgements.
     for _ in 0..2 {
         c.expire(node, Timer::Election(T));
         c.settle_without(down);
@@ -110,7 +111,7 @@ fn one_no_aborts_everywhere() {
     }
 }
 
-/// A coordinator that still waits for votes may abort \[Skeen81\]: a vote that does not come is a no.
+/// A coordinator that still waits for votes may abort \[Skeen81\]: a missing vote counts as no.
 #[test]
 fn a_missing_vote_aborts_in_time() {
     for mode in MODES {
@@ -176,7 +177,7 @@ fn a_resource_that_has_only_read_gets_no_outcome() {
 /// The nonblocking theorem \[Skeen81\], its second condition: no site commits while another is uncertain.
 /// Whatever step the run is stopped at, where one disk holds a commit every disk holds a pre-commit.
 #[test]
-fn nobody_commits_while_another_is_uncertain() {
+fn no_site_commits_while_another_is_uncertain() {
     for nodes in [2, 3, 5] {
         for deliveries in 0..=length(nodes, Mode::Classic) {
             let mut c = after(nodes, Mode::Classic, deliveries);
@@ -192,8 +193,8 @@ fn nobody_commits_while_another_is_uncertain() {
     }
 }
 
-/// Nonblocking \[Skeen81\]: at whatever step the coordinator dies, those that are left end it and agree,
-/// without waiting for its return.
+/// Nonblocking \[Skeen81\]: at whatever step the coordinator dies, the survivors terminate the
+/// transaction and agree, without waiting for its return.
 #[test]
 fn survivors_end_it_whenever_the_coordinator_dies() {
     for mode in MODES {
@@ -248,8 +249,9 @@ fn survivors_commit_if_one_of_them_was_ready() {
     }
 }
 
-/// A coordinator whose participant keeps silent in the second phase commits all the same \[Skeen81\]: it
-/// has failed, and learns on recovery. It has to ask: a recovered site decides nothing by its own state.
+/// A coordinator whose participant is silent in the second phase still commits \[Skeen81\]: it has
+/// failed, and learns on recovery. It has to ask: a recovered site decides nothing by its own
+/// state.
 #[test]
 fn a_participant_that_failed_ready_or_not_asks_when_it_is_back() {
     for delivered in [false, true] {
@@ -273,7 +275,7 @@ fn a_participant_that_failed_ready_or_not_asks_when_it_is_back() {
 
 /// After a total failure \[Skeen81\] the first ones back wait for the last to fail: TH-11.
 #[test]
-fn after_a_total_failure_nobody_decides_before_all_are_back() {
+fn after_a_total_failure_no_site_decides_before_all_are_back() {
     let mut c = cluster(4, Mode::Classic);
     c.begin(1, &[2, 3, 4]);
     until_pre_commit(&mut c);
@@ -308,8 +310,8 @@ fn divided(mode: Mode) -> Cluster {
     c
 }
 
-/// No protocol that never blocks survives a partition \[SkeenStonebraker83\]: TH-04. Both sides take the
-/// other for failed.
+/// No protocol that never blocks survives a partition \[SkeenStonebraker83\]: TH-04. Each side
+/// considers the other failed.
 #[test]
 #[should_panic(expected = "ac1_agreement")]
 fn a_partition_divides_classic_mode() {
@@ -380,8 +382,8 @@ fn a_node_that_has_reported_rejects_older_attempts() {
     assert_eq!(c.answer(1), Some((Outcome::Abort, AbortReason::Recovery)));
 }
 
-/// The increased resilience of E3PC \[KeidarDolev98\]: however many elections were broken off, and
-/// wherever, a quorum that is connected in the end decides: TH-14.
+/// The increased resilience of E3PC \[KeidarDolev98\]: however many elections were interrupted, and
+/// at whichever step, a quorum that is connected in the end decides: TH-14.
 #[test]
 fn a_connected_quorum_decides_after_any_cascade_of_failures() {
     let mut decided = BTreeSet::new();
@@ -394,7 +396,7 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
             c.deliver_to(5);
         }
         c.network.clear();
-        // Each candidate gets so far and is cut off: two bits each.
+        // Two bits per candidate select the step at which it is cut off.
         for (candidate, bits) in [(2, 0), (3, 2), (4, 4)] {
             c.expire(candidate, Timer::Participant(T));
             for _ in 0..(steps >> bits & 3) * 3 {
@@ -526,7 +528,7 @@ fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes() {
 
 /// A resource that gets an outcome twice acknowledges it twice, which has no effect.
 #[test]
-fn done_may_be_said_twice() {
+fn done_may_be_sent_twice() {
     let mut c = cluster(2, Mode::Classic);
     c.begin(1, &[1, 2]);
     c.settle();
@@ -537,7 +539,7 @@ fn done_may_be_said_twice() {
     assert_eq!(c.node(1).protocol.status().live, 0);
 }
 
-/// Every kind of message and record survives its own bytes.
+/// Every kind of message and record round-trips through its encoding.
 #[test]
 fn everything_written_is_read_back() {
     let (transaction, epoch) = (

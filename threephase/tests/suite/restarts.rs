@@ -13,13 +13,13 @@ use threephase::{Message, Mode, Options, Record, ThreePhase, Timer};
 
 type Cluster = manual_cluster::Cluster<ThreePhase>;
 
-/// The transaction of these stories.
+/// The transaction that these tests use.
 const T: Transaction = first(1);
 
 /// The resource of node 2 is told of the abort, and the coordinator remembers it until that
 /// resource has responded.
 #[track_caller]
-fn is_acknowledged_when_the_resource_has_answered(c: &mut Cluster) {
+fn is_acknowledged_when_the_resource_has_responded(c: &mut Cluster) {
     c.expire(1, Timer::Coordinator(T));
     c.settle();
     assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
@@ -32,7 +32,7 @@ fn is_acknowledged_when_the_resource_has_answered(c: &mut Cluster) {
 
 /// The log records the abort, but not that the resource has applied it.
 #[test]
-fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_it_out() {
+fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_applied_it() {
     for is_rewritten in [false, true] {
         let mut c = Cluster::new(3, &Options::default());
         (c.slow, c.refusing) = (vec![2], vec![3]);
@@ -46,7 +46,7 @@ fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_
         }
         c.crash(2);
         c.settle();
-        is_acknowledged_when_the_resource_has_answered(&mut c);
+        is_acknowledged_when_the_resource_has_responded(&mut c);
     }
 }
 
@@ -60,7 +60,7 @@ fn an_abort_of_an_unlogged_transaction_is_not_acknowledged_before_the_resource_r
     c.crash(2);
     c.ask(1, Request::Abort { transaction: T });
     c.settle();
-    is_acknowledged_when_the_resource_has_answered(&mut c);
+    is_acknowledged_when_the_resource_has_responded(&mut c);
 }
 
 /// A transaction that has finished everywhere is neither retained nor delivered again.
@@ -125,9 +125,9 @@ fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator() {
     assert_eq!(c.node(1).protocol.unresolved(), Some(nothing));
 }
 
-/// The text is made several times a second. An operator asks for the whole list.
+/// The status text is built several times per second. An operator asks for the whole list.
 #[test]
-fn the_text_of_a_status_names_some_of_thousands_in_doubt() {
+fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions() {
     let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
     let config = ThreePhase::config(&Options::default(), &members, NodeId(2));
     let voted = |sequence| {
@@ -186,7 +186,7 @@ fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     }
 }
 
-/// A coordinator with a part in the work has restarted, and the others may commit yet.
+/// A coordinator that is also a participant has restarted, and the others may still commit.
 #[test]
 fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
     let mut c = Cluster::new(3, &Options::default());

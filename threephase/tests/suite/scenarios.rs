@@ -49,7 +49,7 @@ fn one_of_two_participants_is_no_majority() {
     play_with::<ThreePhase, CommitWords>(text, &Options::set).expect("b waits for a");
 }
 
-/// Each scenario fails where the bug it warns of is planted: the story is the right one.
+/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
 #[cfg(feature = "faults")]
 #[test]
 fn every_scenario_catches_its_bug() {

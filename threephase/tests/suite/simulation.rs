@@ -16,7 +16,7 @@ fn run(seed: u64, mode: Mode, settings: &Settings) -> Outcome {
     )
 }
 
-/// Gives a drawn `mode` the bound that goes with it.
+/// Sets the bound that matches a drawn `mode`.
 fn force(options: &mut Options, mode: Mode) {
     if options.mode != mode {
         options.mode = mode;
@@ -49,7 +49,7 @@ fn quorum_mode_holds_under_partitions_and_any_delay() {
     holds(Mode::Quorum, 0..500, 12);
 }
 
-/// TH-04: the partition that breaks three-phase commit is found, and said to be expected.
+/// TH-04: the partition that breaks three-phase commit is found, and reported as expected.
 #[test]
 fn partitions_divide_classic_mode_as_expected() {
     let settings = Settings {
@@ -78,7 +78,7 @@ fn quorum_mode_ends_although_its_bound_is_too_short() {
         faults: vec![FaultKind::Cut, FaultKind::Drop, FaultKind::Delay],
         ..Settings::default()
     };
-    // Of these, 653 did not end while every election waited as long as the first.
+    // Regression: seed 653 did not terminate when every election had the same timeout.
     for seed in (0..20).chain([653]) {
         let hasty = |options: &mut Options| {
             force(options, Mode::Quorum);
@@ -109,7 +109,7 @@ fn the_same_partitions_do_not_divide_quorum_mode() {
     }
 }
 
-/// One seed decides everything.
+/// The seed determines the whole run.
 #[test]
 fn the_same_seed_takes_the_same_steps() {
     repeats::<ThreePhase>(1_000..1_010);

@@ -385,7 +385,7 @@ impl TwoPhase {
         }
     }
 
-    /// Notes that a participant answered a repeated `Prepare` with `Undecided`: it is still
+    /// Notes that a participant responded to a repeated `Prepare` with `Undecided`: it is still
     /// working.
     pub(crate) fn on_working(&mut self, from: NodeId, transaction: Transaction) {
         let live = self.coordinator.live.get_mut(&transaction);

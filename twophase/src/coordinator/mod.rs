@@ -32,7 +32,8 @@ pub(crate) struct Coordinator {
 pub(crate) struct Live {
     pub(crate) presumption: Presumption,
     pub(crate) phase: Phase,
-    /// The client that began the transaction, until it has been answered. `None` after a restart.
+    /// The client that began the transaction, until it has received its response. `None` after a
+    /// restart.
     pub(crate) token: Option<Token>,
     /// Other clients that are waiting for the outcome.
     pub(crate) inquiries: Vec<Token>,

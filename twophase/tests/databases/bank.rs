@@ -17,9 +17,9 @@ pub(crate) const COORDINATOR: NodeId = NodeId(1);
 pub(crate) const PAYS: NodeId = NodeId(2);
 pub(crate) const IS_PAID: NodeId = NodeId(3);
 
-/// A database as payments see it.
+/// The database operations that the payment tests need.
 pub(crate) trait Database {
-    /// As the example wants it.
+    /// The connection string that the example takes.
     fn address(&self) -> String;
     /// Its process, if it has one.
     fn running(&mut self) -> &mut Running;
@@ -73,7 +73,7 @@ pub(crate) enum Victim {
 
 /// A payment that was made.
 pub(crate) struct Paid {
-    /// How often it was asked for.
+    /// The number of attempts.
     pub(crate) tries: u32,
     /// The transaction that paid, unless that response was lost.
     pub(crate) by: Option<String>,
@@ -123,7 +123,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         self.run_until(node, kill_at.map(|kill_at| ("KILL_AT", kill_at)));
     }
 
-    /// With these variables, which say when it is killed.
+    /// Starts a node with these environment variables, which determine when it is killed.
     fn run_until(&self, node: NodeId, killed: impl IntoIterator<Item = (&'static str, String)>) {
         let mut command = self.nodes.command(&["run", &node.to_string()]);
         command.stderr(Stdio::null());
@@ -362,7 +362,7 @@ async fn payments(database: &impl Database, sign: i64) -> BTreeMap<String, i64> 
     payments
 }
 
-/// As many payments as the environment says in `PAYMENTS`, or 60: of four clients at a time.
+/// The payments of four concurrent clients. The variable `PAYMENTS` sets their number (default 60).
 pub(crate) struct Payments {
     pub(crate) count: usize,
     pub(crate) ended: usize,
@@ -402,7 +402,7 @@ impl Payments {
     }
 }
 
-/// Moments in the course of a payment, by xorshift.
+/// Random delays within a payment, from an xorshift generator.
 struct Draw(u64);
 
 impl Default for Draw {

@@ -36,7 +36,7 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
     answered.unwrap_or_else(|_| panic!("waited in vain until {what}"))
 }
 
-/// Reports a skipped test past the harness, which captures a test's output.
+/// Reports a skipped test, bypassing the harness's output capture.
 pub(crate) fn skip(test: &str, why: &str) {
     let line = format!("test {test} is skipped: {why}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();

@@ -71,7 +71,7 @@ impl<R: Resource> Participant<R> {
         self.said.remove(0)
     }
 
-    /// The state that it has asked to have stored, if any.
+    /// The state in its checkpoint request, if any.
     pub(crate) async fn news(&mut self) -> Bytes {
         let heard = tokio::time::timeout(TIMEOUT, async {
             loop {
@@ -157,7 +157,7 @@ pub(crate) fn abort(sequence: u64) -> Event {
     Event::Abort { transaction }
 }
 
-/// Why it votes no.
+/// The reason for a no vote.
 pub(crate) fn words(vote: Vote) -> String {
     match vote {
         Vote::No { reason } => String::from_utf8(reason.to_vec()).unwrap(),

@@ -66,8 +66,8 @@ pub(crate) fn start(
     connections
 }
 
-/// As [`start`], without a fault: every connection ends for the client when the returned value is set, and the
-/// server does not hear of that.
+/// As [`start`], without a fault: every connection ends for the client when the returned value is
+/// set, without the server noticing.
 pub(crate) fn until_cut(here: &Path, there: PathBuf) -> watch::Sender<bool> {
     let listener = UnixListener::bind(here).unwrap();
     let (cut, is_cut) = watch::channel(false);

@@ -123,7 +123,7 @@ impl Running {
         }
     }
 
-    /// Asks it by a signal to end, and waits for that.
+    /// Sends it a signal, and waits until it exits.
     pub(crate) fn end_by(&mut self, signal: &str) {
         if let Some(child) = &mut self.0 {
             let process = child.id().to_string();

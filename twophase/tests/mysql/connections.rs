@@ -1,4 +1,4 @@
-//! Connections between transactions: they serve again, and lost ones cost one timeout.
+//! Connections between transactions: they are reused, and lost ones cost one timeout.
 
 use crate::{
     databases::{bank::Database as _, proxy},

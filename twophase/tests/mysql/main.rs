@@ -116,7 +116,7 @@ tests! {
     outcomes::more_transactions_are_in_doubt_than_there_are_connections,
     starts::a_start_says_what_is_held_and_touches_nobody_elses,
     votes::a_deadlock_is_a_no_even_if_the_work_hides_it,
-    outcomes::a_server_killed_among_transactions_keeps_every_promise,
+    outcomes::a_server_killed_among_transactions_keeps_every_guarantee,
 }
 
 #[test]

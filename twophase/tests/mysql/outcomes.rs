@@ -275,7 +275,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     }
     assert_eq!(participant.prepare(2, &insert(2)).await, YES);
     participant.end(commit(2)).await;
-    // The server notes in seconds when a table was made.
+    // The server records a table's creation time in whole seconds.
     let is_older = "SELECT count(*) FROM information_schema.tables \
                     WHERE table_name = 'atomic_commit_outcome' AND create_time < NOW()";
     until("the table is a second old", async || {
@@ -316,7 +316,7 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
         participant.end(commit(sequence)).await;
     }
     let state = participant.resource.checkpoint();
-    // A restart is known by the second in which the server has started.
+    // A restart is detected by the server's start time, in whole seconds.
     let began = Instant::now();
     until("a restart has a second of its own", async || {
         (began.elapsed() >= Duration::from_secs(2)).then_some(())
@@ -332,8 +332,8 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     assert_eq!(participant.resource.unsettled(), []);
 }
 
-/// The server does not hear that a participant's machine is gone, with connections that hold transactions. The
-/// participant that replaces it finishes them.
+/// The server does not notice that a participant's machine is gone, with connections that hold
+/// transactions. The participant that replaces it finishes them.
 pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
     let server = server().await;
     let here = server.socket().with_file_name("link");
@@ -361,7 +361,7 @@ pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
     participant.done(t(1)).await;
 }
 
-/// An operator has ended prepared transactions in the database, against their outcome.
+/// An operator has finished prepared transactions in the database, contrary to their outcome.
 pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
     let server = server().await;
     let mut participant = Participant::start(server.opts()).await;
@@ -431,7 +431,7 @@ pub(crate) async fn more_transactions_are_in_doubt_than_there_are_connections() 
 
 /// With a binary log, which every `XA PREPARE` and `XA COMMIT` goes through: whatever was voted yes is
 /// still there after `kill -9`, and whatever was done is done.
-pub(crate) async fn a_server_killed_among_transactions_keeps_every_promise() {
+pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     let mut server = server().await;
     server
         .restart_with(&["--log-bin=log", "--sync-binlog=1"])

@@ -1,4 +1,4 @@
-//! MariaDB servers of the tests' own, or MySQL servers.
+//! MariaDB or MySQL servers that the tests start.
 
 use crate::databases::{
     bank::Database,
@@ -145,7 +145,7 @@ impl Server {
         server
     }
 
-    /// Of its database, for this role, as the example wants it.
+    /// The URL of its database for this role, in the form that the example takes.
     pub(crate) fn url_as(&self, role: &str, database: &str) -> String {
         let socket = self.socket();
         format!(

@@ -114,7 +114,7 @@ pub(crate) async fn a_table_that_is_being_made_delays_no_work() {
     assert_eq!(participant.resource.watch().failure(), None);
 }
 
-/// A role without the right to make tables is given the statement for an administrator.
+/// A role without the privilege to create tables is given the statement for an administrator.
 pub(crate) async fn a_role_is_told_what_it_lacks() {
     let server = server().await;
     server.run("CREATE USER clerk@localhost").await;

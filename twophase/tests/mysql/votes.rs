@@ -60,7 +60,8 @@ pub(crate) async fn work_is_voted_as_it_ends() {
     assert_eq!(server.prepared().await, 0);
 }
 
-/// The next transaction finds its connection as new, whatever the last one has set, taken or made.
+/// The next transaction gets a clean connection, whatever the previous one has set, locked or
+/// created.
 pub(crate) async fn work_leaves_nothing_behind() {
     let server = server().await;
     server.run("CREATE DATABASE other").await;
@@ -93,7 +94,7 @@ pub(crate) async fn work_leaves_nothing_behind() {
     assert_eq!(rows.await, ["1:1", "3:0", "4:1"]);
 }
 
-/// Below SERIALIZABLE, the server gives back the locks of rows that were only read at `XA PREPARE`.
+/// Below SERIALIZABLE, the server releases the locks of rows that were only read at `XA PREPARE`.
 pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
     let server = server().await;
     server.run("INSERT INTO bank.t (id) VALUES (1), (2)").await;
@@ -117,7 +118,7 @@ pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
     }
 }
 
-/// Work that has written is not taken for work that has only read.
+/// Work that has written is not mistaken for read-only work.
 pub(crate) async fn what_was_written_is_counted_in_every_sql_mode() {
     let mut server = server().await;
     server

@@ -298,7 +298,7 @@ pub(crate) async fn a_stopped_server_among_several_stops_no_start() {
     one_of_two_is_silent(1_024).await;
 }
 
-/// `room`: of the queue of a port from which nothing is accepted.
+/// `room` is the backlog of a listener that accepts nothing.
 async fn one_of_two_is_silent(room: u32) {
     let mut standby = Server::start(8).await;
     standby.kill();
@@ -352,7 +352,7 @@ fn until_stalled(server: &Server) -> (watch::Sender<()>, Settings) {
 }
 
 /// If the server then loses power, the next survey has to look for it in the server that takes its place.
-pub(crate) async fn a_commit_counts_as_soon_as_it_is_answered() {
+pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let server = Server::with_table().await;
     let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();

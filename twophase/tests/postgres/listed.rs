@@ -131,8 +131,8 @@ pub(crate) async fn what_is_lost_stays_listed_while_thousands_are_committed() {
     }
 }
 
-/// The participant has forgotten its oldest commits, and its last checkpoint has them still: a restart brings them back, and
-/// that of the database puts them in question.
+/// The participant has forgotten its oldest commits, and its last checkpoint has them still: its
+/// restart brings them back, and a restart of the database makes it check them again.
 pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
@@ -242,7 +242,7 @@ pub(crate) async fn what_was_committed_by_hand_is_listed_after_a_restart() {
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found().await;
     let mut cluster = Cluster::<TwoPhase>::new(3, &Options::default());
-    // The database speaks for node 2, and node 3 does not vote.
+    // The database is the resource of node 2, and node 3 does not vote.
     (cluster.silent, cluster.slow) = (vec![2, 3], vec![2]);
     let work = [2, 3].map(|node| (NodeId(node), Bytes::from_static(INSERT.as_bytes())));
     let (token, work) = (Token(1), work.to_vec());
@@ -344,7 +344,7 @@ async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -
     participant
 }
 
-/// Nothing says how it was ended: the operator is not told to do its work again.
+/// Its outcome in the database is unknown, so the operator is not told to redo its work.
 pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {

@@ -138,7 +138,8 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     participant.end(commit(1)).await;
 }
 
-/// To find out that the name is taken lasts a second: not for each transaction, one after the other.
+/// It takes a second to find out that the name is taken. Transactions must not each wait for that
+/// in turn.
 pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let server = Server::start(8).await;
     let mut one = Participant::start(server.config()).await;
@@ -161,7 +162,8 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     assert!(tries < 5, "{tries} tries for ten transactions");
 }
 
-/// Behind a pooler the server does not hear that a participant's machine is gone, with the connection that has its name.
+/// Behind a pooler, the server does not notice that a participant's machine is gone, and keeps the
+/// connection that holds its name.
 pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let server = Server::start(8).await;
     if server.number("SHOW server_version_num").await < 140_000 {
@@ -179,7 +181,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     participant.found().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     cut.send(true).unwrap();
-    // If it ended by itself at that moment, the server could hear of it.
+    // If it exited cleanly at that moment, the server could notice.
     let watch = participant.resource.watch();
     until("it is cut off", async || watch.failure()).await;
     drop(participant);
@@ -225,7 +227,7 @@ pub(crate) async fn a_table_that_is_made_later_puts_no_commit_in_question() {
     assert_ne!(participant.redo, "row", "there is a table already");
     participant.end(commit(1)).await;
     let state = participant.resource.checkpoint();
-    // Its outcome is heard of only later.
+    // Its outcome arrives only later.
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (t(2), participant.redo.clone());
     drop(participant);
@@ -483,7 +485,7 @@ pub(crate) async fn what_is_settled_during_another_try_stays_settled() {
     })
     .await;
     assert!(watch.settle(t(1), Outcome::Commit));
-    // Long enough for the participant to hear of it: this makes a connection.
+    // Opening a connection takes long enough for the participant to notice.
     server.query("SELECT 1").await;
     client.batch_execute("ROLLBACK").await.unwrap();
     until("it is settled", async || {

@@ -140,7 +140,7 @@ async fn counts_only_with_its_standby(server: Server, config: Config) {
 /// The server executes a commit, and warns that the standby does not have it. On a retry it finds
 /// nothing prepared. Transactions prepared by the first release have no marker row, and without a
 /// table nothing proves a commit after a failover.
-pub(crate) async fn a_commit_that_the_server_has_answered_is_not_missing() {
+pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
     for role in ["bank", "app"] {
         let mut server = crate::listed::server_with_role().await;
         let mut config = server.config();
@@ -267,7 +267,7 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     );
 }
 
-/// An operator has ended prepared transactions in the database, against their outcome.
+/// An operator has finished prepared transactions in the database, contrary to their outcome.
 pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -481,7 +481,7 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
 }
 
 /// A transaction that is asked for again, after an earlier run of the participant had prepared it.
-pub(crate) async fn a_restarted_participant_does_its_work_anew() {
+pub(crate) async fn a_restarted_participant_redoes_its_work() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
     participant.found().await;

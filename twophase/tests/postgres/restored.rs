@@ -76,9 +76,9 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     assert_eq!(unsettled(&participant).await, [(t(2), Discrepancy::Lost)]);
 }
 
-/// The backup has the tables of the work and not that of the proofs. The commits that the log repeats are missing then,
-/// and none of the first release's, which had no proofs. Nor are those that a later release has logged without a word
-/// about their proof.
+/// The backup has the tables of the work and not that of the proofs. The commits that the log
+/// repeats are missing then, and none of the first release's, which had no proofs. Nor are those
+/// that a later release has logged without recording their proof.
 pub(crate) async fn a_backup_without_proofs_is_noticed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;

@@ -1,4 +1,4 @@
-//! PostgreSQL servers of the tests' own.
+//! PostgreSQL servers that the tests start.
 
 use crate::databases::{
     bank::Database,
@@ -171,7 +171,7 @@ impl Server {
         Ok(client)
     }
 
-    /// A statement that may not stand beside others; settings are in force when this returns.
+    /// Runs a statement that must be sent alone; settings are in force when this returns.
     pub(crate) async fn set(&self, sql: &str) {
         self.query(sql).await;
         self.query("SELECT pg_reload_conf()").await;
@@ -185,14 +185,14 @@ impl Server {
         self.running.end_by("-QUIT");
     }
 
-    /// Ends it, and keeps a copy of its files, as a backup or a standby that lags would.
+    /// Stops it, and keeps a copy of its files, as a backup or a standby that lags would.
     pub(crate) fn save(&mut self) {
         self.crash();
         let saved = self.directory.path().join("saved");
         self.directory.copy(&self.directory.data(), &saved);
     }
 
-    /// Ends it, and goes back to the copy.
+    /// Stops it, and restores the copy.
     pub(crate) fn restore(&mut self) {
         self.crash();
         fs::remove_dir_all(self.directory.data()).unwrap();
@@ -247,7 +247,7 @@ impl Database for Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // An immediate shutdown takes its children along.
+        // An immediate shutdown also stops its child processes.
         self.running.end_by("-QUIT");
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     begin(service(direct));
     begin(Stepping::new(service(in_service), Steps::default()));
     begin(service(Stepping::new(in_resource, Steps::default())));
-    // It is no failure: a program may wait until there is none.
+    // It is not reported as a failure, because a program may wait until there is none.
     assert!(watches.iter().all(|watch| watch.failure().is_none()));
     let [direct, in_service, in_resource] = watches.map(|watch| watch.advice());
     assert_eq!((direct, in_service), (None, None));

@@ -39,7 +39,7 @@ pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
 
 /// It would not find their prepared transactions. Release 0.1.0 opens a log only if its identity
 /// file has version 1, at byte 12.
-pub(crate) async fn the_first_release_rejects_the_folders_of_participants() {
+pub(crate) async fn the_first_release_rejects_the_directories_of_participants() {
     let bank = bank().await;
     let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
     paying.await.unwrap();

@@ -41,7 +41,8 @@ struct Count {
     sent: u64,
 }
 
-/// One transaction over all that have a will, at nodes 1 to `nodes`, which have said hello.
+/// Runs one transaction over the nodes that are given a vote, among nodes 1 to `nodes`, after they
+/// have exchanged greetings.
 fn bill(nodes: usize, options: Options, wills: &[(u16, Will)]) -> Bill {
     let laboratory = Laboratory {
         nodes,
@@ -68,7 +69,7 @@ fn counts(bill: &Bill) -> Vec<Count> {
     count.collect()
 }
 
-/// How many delays and how many syncs one after the other are in a moment.
+/// The number of message delays and of sequential syncs up to a point in time.
 fn parts(moment: Duration) -> (u128, u128) {
     let (whole, rest) = (
         moment.as_nanos() / DELAY.as_nanos(),
@@ -173,7 +174,7 @@ fn a_read_only_participant_costs_one_message() {
         count(2, 2, 3),
         &[count(2, 1, 1), reads],
     );
-    // Presumed nothing knows no read-only participant.
+    // Presumed nothing has no read-only optimization.
     check(
         Presumption::Nothing,
         &some,

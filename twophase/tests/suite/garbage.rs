@@ -115,7 +115,7 @@ fn committed_by_hand(truth: Outcome) -> Cluster {
 /// A commit that a checkpoint covers is not sent again, although the true outcome arrived before
 /// the resource had applied the heuristic decision.
 #[test]
-fn a_commit_by_hand_that_a_checkpoint_covers_is_not_told_again() {
+fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered() {
     for truth in [Outcome::Commit, Outcome::Abort] {
         let mut c = committed_by_hand(truth);
         let damage = c.node(2).protocol.status().damage;
@@ -128,7 +128,7 @@ fn a_commit_by_hand_that_a_checkpoint_covers_is_not_told_again() {
 /// A wrong heuristic commit is never reported to other nodes as the outcome, however often the log
 /// is rewritten and although an operator has seen the damage.
 #[test]
-fn a_wrong_hand_is_no_truth_after_reclaiming() {
+fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() {
     let mut c = cluster(3, &Options::default());
     c.refusing = vec![3];
     c.begin(1, &[1, 2, 3]);
@@ -175,7 +175,7 @@ fn outcome_reported_by_2(c: &mut Cluster, transaction: Transaction) -> Option<Ou
 /// A heuristic commit is not reported to other nodes before the true outcome is known either. It is
 /// compared with that outcome when it arrives, although the log was rewritten in between.
 #[test]
-fn a_hand_whose_truth_is_not_known_stays_a_hand_after_reclaiming() {
+fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming() {
     let mut c = cluster(3, &Options::default());
     c.refusing = vec![3];
     c.begin(1, &[1, 2, 3]);
@@ -199,7 +199,7 @@ fn a_hand_whose_truth_is_not_known_stays_a_hand_after_reclaiming() {
 /// A checkpoint holds a heuristic commit: rewritten behind it, the commit is not sent to the resource
 /// again.
 #[test]
-fn a_commit_by_hand_that_a_checkpoint_covers_is_not_told_again_after_reclaiming() {
+fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaiming() {
     for truth in [Outcome::Commit, Outcome::Abort] {
         let mut c = cluster(3, &Options::default());
         if truth == Outcome::Abort {
@@ -227,7 +227,7 @@ fn a_commit_by_hand_that_a_checkpoint_covers_is_not_told_again_after_reclaiming(
 
 /// No heuristic decision is lost between two steps if the log is rewritten a record at a time.
 #[test]
-fn every_hand_is_remembered_however_small_the_steps_are() {
+fn every_heuristic_decision_is_remembered_however_small_the_steps_are() {
     let options = Options {
         reclaim_step: 1,
         ..Options::default()
@@ -320,7 +320,7 @@ fn an_orphan_of_the_resource_is_aborted() {
 /// The resource of node 2 does not confirm an abort: an operator has committed it there. The coordinator remembers the
 /// transaction until that is settled, although the log says only that it was aborted, or nothing any more.
 #[test]
-fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_it_out() {
+fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_applied_it() {
     for presumption in [Presumption::Commit, Presumption::Nothing] {
         for is_rewritten in [false, true] {
             let mut c = cluster(3, &each(presumption));
@@ -351,7 +351,7 @@ fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_carried_
 /// A coordinator that presumes abort never resends one. A transaction that an operator committed in
 /// the database would never be compared with its outcome.
 #[test]
-fn a_presumed_abort_is_told_again_after_a_restart() {
+fn a_presumed_abort_is_redelivered_after_a_restart() {
     let mut c = cluster(3, &Options::default());
     (c.slow, c.refusing) = (vec![2], vec![3]);
     c.begin(1, &[2, 3]);

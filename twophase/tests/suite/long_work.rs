@@ -15,7 +15,7 @@ use consensus_core::{
 use std::time::Duration;
 use twophase::{Message, Options, Timer, TwoPhase};
 
-/// Of a byte on each link: 8 Mbit/s.
+/// Transmission time of a byte on each link: 8 Mbit/s.
 const BYTE: Duration = Duration::from_micros(1);
 
 /// 1 MiB for each node.
@@ -162,7 +162,7 @@ fn a_burst_of_long_work_is_rejected() {
     service.call(Time::ZERO, call(33), &mut out);
     let busy = Answer::Refused(Refusal::Busy);
     assert_eq!(out.answers, [(CallId(33), busy)]);
-    // No end of it may ever be reported: its coordinator may have moved to another machine.
+    // Its outcome may never be reported: its coordinator may have moved to another machine.
     service.abandon(Time::ZERO, CallId(1), &mut out);
     service.call(Time::ZERO, call(34), &mut out);
     assert_eq!((out.requests.len(), out.answers.len()), (33, 1));

@@ -165,13 +165,13 @@ mod planted {
     }
 
     #[test]
-    fn a_wrong_reason_to_overtake_the_disk_is_found() {
+    fn an_invalid_early_send_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         finds(PlantedBug::WrongEarly, Presumption::Abort, CRASH, &requests);
     }
 
     #[test]
-    fn consent_taken_from_silence_is_found() {
+    fn a_missing_vote_counted_as_yes_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         finds(
             PlantedBug::SilenceIsConsent,

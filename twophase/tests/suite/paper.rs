@@ -42,9 +42,9 @@ fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     assert_eq!((over.in_doubt, over.since), (0, None));
 }
 
-/// The text is made several times a second. An operator asks for the whole list.
+/// The status text is built several times per second. An operator asks for the whole list.
 #[test]
-fn the_text_of_a_status_names_some_of_thousands_in_doubt() {
+fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions() {
     let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
     let config = TwoPhase::config(&Options::default(), &members, NodeId(2));
     let voted = |sequence| {
@@ -137,7 +137,7 @@ fn one_no_aborts_everywhere() {
 /// TP-18: a timer that fires although the last yes has come is ignored, and so is the yes that comes
 /// after it.
 #[test]
-fn tp18_a_time_out_and_the_last_yes_race_in_both_orders() {
+fn tp18_a_timeout_and_the_last_yes_race_in_both_orders() {
     for presumption in ALL {
         for vote_is_first in [true, false] {
             let options = Options {
@@ -210,7 +210,7 @@ fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
     assert!(c.node(2).events.contains(&rejected));
 }
 
-/// A vote that does not come is an abort, and names whose it was.
+/// A missing vote causes an abort, whose reason names the participant.
 #[test]
 fn a_missing_vote_aborts_in_time() {
     let mut c = cluster(3, &Options::default());
@@ -226,7 +226,7 @@ fn a_missing_vote_aborts_in_time() {
     assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
-/// Every message and record survives its own bytes.
+/// Every message and record round-trips through its encoding.
 #[test]
 fn everything_written_is_read_back() {
     let transaction = first(3);

@@ -266,7 +266,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
         .with_timeout(Duration::from_millis(500));
     let unknown = impatient.commit(work("food")).await;
     assert_eq!(unknown, Err(TransactionError::Unknown(CallError::Timeout)));
-    // Else the next attempt could be faster.
+    // Otherwise the next attempt could overtake it.
     let has_come = || !names.state().held.is_empty();
     until("the first attempt is at its participant", has_come).await;
     names.release();

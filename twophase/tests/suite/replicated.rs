@@ -37,7 +37,7 @@ const OTHER: NodeId = NodeId(2);
 /// How long a client waits for a coordinator that may be gone.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
-/// As long as none of them has much to say.
+/// This holds as long as each part is short.
 #[test]
 fn the_text_of_a_status_shows_all_parts_of_a_machine() {
     fn shows_all<A: Algorithm>() {
@@ -140,8 +140,8 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     }
 }
 
-/// Each restart cost an election. And without an epoch, clients took no later report of a leader for news: they sent new
-/// transactions to a silent machine until its connection timed out.
+/// Each restart cost an election. And without an epoch, clients ignored later reports of a leader:
+/// they sent new transactions to a silent machine until its connection timed out.
 #[tokio::test(start_paused = true)]
 async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() {
     let nodes = runtime::cluster::<Replicated>(3, &Options::default(), &Default::default());
@@ -169,7 +169,7 @@ async fn an_outcome_outlives_the_machine_that_decided_it() {
     let transaction = transactions.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
     nodes.lose_coordinator();
-    // As an operator asks, who has the name of the transaction alone.
+    // An operator's query, which has only the transaction ID.
     let client = nodes.dir.client().expect("its certificate is there");
     let transactions = client.transactions(transaction.coordinator);
     let transactions = transactions.with_timeout(ATTEMPT);
@@ -286,7 +286,7 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
 
 /// Its successor does not know of the calls that wait here.
 #[test]
-fn a_machine_says_that_it_coordinates_no_more() {
+fn a_machine_reports_that_it_no_longer_coordinates() {
     let laboratory = Laboratory {
         settle: Duration::from_secs(2),
         ..Laboratory::default()
@@ -322,7 +322,7 @@ fn a_machine_says_that_it_coordinates_no_more() {
 fn calls_to_a_coordinator_that_has_moved_get_a_response() {
     let work = vec![(ONE, "rent".into())];
     let external = ExternalService::new(None, NoResource::default(), 1, 1);
-    answers_when_the_coordinator_has_moved(external, &encode(&Ask::Begin { work }));
+    responds_when_the_coordinator_has_moved(external, &encode(&Ask::Begin { work }));
 
     let limits = Limits {
         calls_max: 1,
@@ -338,11 +338,11 @@ fn calls_to_a_coordinator_that_has_moved_get_a_response() {
         updates: vec![update],
         note: Bytes::new(),
     };
-    answers_when_the_coordinator_has_moved(limits.service(ONE, None), &encode(&transfer));
+    responds_when_the_coordinator_has_moved(limits.service(ONE, None), &encode(&transfer));
 }
 
 /// `service` has room for one call.
-fn answers_when_the_coordinator_has_moved(mut service: impl Service<TwoPhase>, body: &Bytes) {
+fn responds_when_the_coordinator_has_moved(mut service: impl Service<TwoPhase>, body: &Bytes) {
     let mut out = Outbox::<TwoPhase>::default();
     let call = |id| Call {
         id: CallId(id),

@@ -94,7 +94,7 @@ fn a_coordinator_that_has_moved_owes_no_response() {
 
 /// An algorithm that loses a commit in a restart delivers no event for it.
 #[test]
-fn a_commit_that_a_restart_does_not_tell_again_is_lost() {
+fn a_commit_that_a_restart_does_not_redeliver_is_lost() {
     fn check<W: Words<TwoPhase>>() {
         let (a, b, transaction) = (NodeId(1), NodeId(2), first(1));
         let mut words = W::default();
@@ -167,7 +167,7 @@ consensus_core::scenario_tests! { corpus() =>
     slow_work_commits
 }
 
-/// Each scenario fails where the bug it warns of is planted: the story is the right one.
+/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
 #[cfg(feature = "faults")]
 #[test]
 fn every_scenario_catches_its_bug() {

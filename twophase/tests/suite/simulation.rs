@@ -6,12 +6,12 @@ use twophase::TwoPhase;
 /// TP-28: safety under faults, then progress of the healed core, then money and outcomes that add up: every
 /// seed.
 #[test]
-fn tp28_three_hundred_seeds_keep_every_promise() {
+fn tp28_three_hundred_seeds_keep_every_guarantee() {
     let sum = hold::<TwoPhase>(0..300, &Settings::default(), &|_| {});
     sum.assert_busy(12, 10_000);
 }
 
-/// One seed decides everything.
+/// The seed determines the whole run.
 #[test]
 fn the_same_seed_takes_the_same_steps() {
     repeats::<TwoPhase>(1_000..1_020);

@@ -77,7 +77,7 @@ fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
     }
 }
 
-/// It inquires before it says that it has restarted. Work for its former incarnation would be aborted.
+/// It inquires before it announces its restart. Work for its former incarnation would be aborted.
 #[test]
 fn a_restarted_participant_is_not_taken_for_its_former_incarnation() {
     let mut c = cluster(3, &Options::default());
@@ -111,7 +111,8 @@ fn a_participant_asks_again_as_soon_as_its_coordinator_greets_it() {
     assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
-/// It says so when it starts, before it is connected. Without another transaction, nothing else follows from it.
+/// It announces the restart when it starts, before it is connected. Without another transaction,
+/// nothing else follows from it.
 #[test]
 fn a_participant_asks_again_as_soon_as_its_coordinator_has_restarted() {
     let mut c = cluster(3, &Options::default());
@@ -155,7 +156,7 @@ fn a_participant_asks_again_at_the_first_greeting_after_each_outage() {
 /// Under presumed commit, a participant without room that had said no, and forgotten it, could say yes later, when the
 /// coordinator had forgotten the abort.
 #[test]
-fn a_participant_without_room_says_nothing_that_it_would_forget() {
+fn a_full_participant_sends_no_vote_that_it_would_forget() {
     let options = Options {
         coordinator: None,
         span_max: 1,
@@ -285,9 +286,9 @@ fn a_participant_that_inquired_is_not_taken_for_an_older_one() {
     );
 }
 
-/// Node 2 is at work and says so, node 3 is dead.
+/// Node 2 reports that it is still working, and node 3 is dead.
 #[test]
-fn a_time_out_names_the_node_that_is_silent() {
+fn a_timeout_names_the_node_that_is_silent() {
     let options = Options {
         vote_rounds: 2,
         ..Options::default()
@@ -304,7 +305,7 @@ fn a_time_out_names_the_node_that_is_silent() {
 }
 
 #[test]
-fn time_outs_may_be_as_long_as_they_can_be() {
+fn timeouts_may_have_their_maximum_values() {
     let options = Options {
         resend: Duration::MAX,
         inquire: Duration::MAX,

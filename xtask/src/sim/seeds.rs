@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_that_were_asked_for_and_never_struck_are_named() {
+    fn faults_that_were_requested_and_never_injected_are_named() {
         let run = |struck: &[FaultKind]| {
             let mut tally = Tally::default();
             tally.ask_for(&[FaultKind::Kill, FaultKind::Wipe]);

@@ -1,4 +1,5 @@
-//! Faults that meet: several on one node, restarts while they last, and the end of the command meanwhile.
+//! Overlapping faults: several on one node, restarts during a fault, and a command that exits
+//! during a fault.
 
 use super::{TestDir, eventually, text, xtask};
 use rustix::process::{Pid, Signal, kill_process};
@@ -114,7 +115,7 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
 }
 
 #[test]
-fn a_node_that_no_fault_was_to_end_ends_the_run() {
+fn an_unexpected_node_exit_aborts_the_run() {
     let directory = TestDir::new();
     let faults = "--duration 5s --fault eio:2@1000000 --fault pause:2@0s+4s";
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
@@ -136,7 +137,7 @@ fn a_node_that_no_fault_was_to_end_ends_the_run() {
 
 /// The run is over after two seconds, and the pause long after this test has failed.
 #[test]
-fn nobody_waits_for_a_fault_that_outlasts_the_run() {
+fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
     let directory = TestDir::new();
     let more = "--duration 2s --fault pause:3@100ms+5min";
     let said = directory.path().join("said");

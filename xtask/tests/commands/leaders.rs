@@ -22,7 +22,7 @@ fn runs(line: &str) -> Vec<Value> {
 /// On uneven links the place of the leader decides the latency.
 #[test]
 fn node_1_leads_in_every_run() {
-    // A busy machine is to cause no elections of its own.
+    // Keep a busy machine from causing spurious elections.
     let line = "--algorithm raft,multipaxos --repeat 2 --fault kill:leader@200ms \
                 --election-timeout 1s";
     let runs = runs(line);

@@ -1,5 +1,5 @@
-//! Invalid measurements: missing values, runs without a done operation, and reports without anything in
-//! common are no results.
+//! Invalid measurements: missing values, runs without a completed operation, and reports with
+//! nothing in common must not count as results.
 
 use super::{TestDir, nodes_of, text, with_costs, xtask};
 use rustix::process::{Pid, Signal, kill_process};
@@ -66,7 +66,7 @@ fn a_run_that_fails_the_command_is_named_beside_its_json() {
 }
 
 #[test]
-fn an_operation_that_is_rejected_every_time_ends_the_run_in_the_words_of_the_node() {
+fn an_operation_that_is_rejected_every_time_ends_the_run_with_the_nodes_reason() {
     let directory = TestDir::new();
     let output = cluster("--payload 2MiB --duration 1s", &directory);
     let said = text(&output.stderr);
@@ -138,7 +138,7 @@ fn a_page_stays_whole_when_its_disk_is_full() {
     assert_eq!(left, 2, "half a file is left");
 }
 
-/// As `compare <(ssh ci cat report.json) after` has it.
+/// As in `compare <(ssh ci cat report.json) after`.
 #[test]
 fn a_report_is_read_from_a_pipe_too() {
     let directory = TestDir::new();
@@ -245,7 +245,7 @@ fn a_report_beside_etcd_is_rejected_where_etcd_is_missing() {
 
 /// So that a script which keeps only the end of the output still learns whether the comparison failed.
 #[test]
-fn a_comparison_that_nobody_reads_has_its_own_exit_status() {
+fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");

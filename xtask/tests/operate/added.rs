@@ -118,7 +118,7 @@ fn an_initial_member_moves_to_the_address_of_a_removed_one() {
 
 /// Its `--rejoin` was interrupted, and it was then started normally.
 #[test]
-fn a_node_that_its_groups_have_not_readmitted_is_no_healthy_voter() {
+fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
     let directory = TestDir::new("rejoin-cut-off");
     let mut cluster = Cluster::found_groups(&directory, 2);
     for group in ["1", "2"] {

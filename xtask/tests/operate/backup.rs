@@ -20,7 +20,8 @@ use std::{
 
 const CUSTOMER: ClientId = ClientId(77);
 
-/// An operation with another result when it is done twice: then the key has a version already.
+/// An operation whose result differs if it is executed twice, because the key then already has a
+/// version.
 fn once() -> Option<kv::Operation> {
     Some(kv::Operation::CompareAndSet {
         key: Bytes::from_static(b"once"),
@@ -180,7 +181,7 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
 
 /// It waited for a leader, which such a group never has.
 #[test]
-fn a_backup_of_a_group_without_a_log_says_so() {
+fn a_backup_of_a_group_without_a_log_fails_with_the_reason() {
     let directory = TestDir::new("backup-paxos");
     let cluster = Cluster::found(&directory, "paxos");
     let backup = ["backup", "state.backup", "--config", "old/node-1.toml"];

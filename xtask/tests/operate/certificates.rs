@@ -139,7 +139,7 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
 
 /// Otherwise it looks as if the node used the new certificate, when another copy of its files was renewed.
 #[test]
-fn a_node_tells_how_long_the_certificate_is_valid_that_it_has_read() {
+fn a_node_logs_the_validity_of_a_reloaded_certificate() {
     let directory = TestDir::new("read-again");
     let places = places(1);
     directory.ended(0, &["found", "old", "--at", &listed(&places)]);
@@ -291,7 +291,7 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
 }
 
 #[test]
-fn a_file_that_is_no_certificate_keeps_no_other_from_its_renewal() {
+fn an_invalid_certificate_file_does_not_block_other_renewals() {
     let directory = TestDir::new("certs-stray");
     directory.ended(0, &["certs", "new", "--nodes", "1"]);
     let file = |name: &str| directory.0.join("new").join(name);

@@ -190,7 +190,8 @@ impl Cluster {
         }
     }
 
-    /// Sets top-level keys of every node's file, as an operator does with an editor. They follow at SIGHUP.
+    /// Sets top-level keys of every node's file, as an operator does with an editor. The nodes
+    /// apply them at SIGHUP.
     pub(crate) fn configure(&self, values: &[(&str, &str)]) {
         for node in self.children.keys() {
             let file = self.config(*node);

@@ -49,7 +49,7 @@ async fn the_preferred_node_is_made_the_leader_once_and_stays_it() {
     tokio::task::block_in_place(|| directory.ended(0, &lead));
     cluster.configure(&[
         ("preferred_leaders", "[2, 1]"),
-        // A busy machine is to cause no elections of its own.
+        // Keep a busy machine from causing spurious elections.
         ("election_timeout", "\"2s\""),
     ]);
     let operator = cluster.client("operator");

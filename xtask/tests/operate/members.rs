@@ -40,7 +40,7 @@ fn the_file_of_an_initial_member_shows_the_current_members() {
 
 /// One that is new, and one whose disk is lost.
 #[test]
-fn every_group_takes_in_a_node() {
+fn every_group_adds_a_node() {
     let directory = TestDir::new("members-groups");
     let run = |status, words: &[&str]| directory.ended(status, words);
     let mut cluster = Cluster::found_groups(&directory, 3);

@@ -98,7 +98,7 @@ fn a_node_with_several_groups_shows_each_and_hands_over_each() {
     assert!(directory.ended(2, &unknown).contains("groups 1 to 4"));
 }
 
-/// Nothing can be written, and an alert has to say so.
+/// Nothing can be written, so an alert must fire.
 #[test]
 fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
     let directory = TestDir::new("monitored-shards");
@@ -146,8 +146,8 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
     }
 }
 
-/// No transaction can begin, and an alert has to say so. Nodes without a replica of the coordinator know no
-/// leader, and judge by their connections.
+/// No transaction can begin, so an alert must fire. Nodes without a replica of the coordinator know
+/// no leader, and decide from their connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     const PAUSE: Duration = Duration::from_millis(20);
@@ -201,7 +201,7 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_say_how_they_are() {
+async fn nodes_report_their_health() {
     let directory = TestDir::new("monitor");
     let mut cluster = Cluster::found(&directory, "raft");
     cluster.kill();

@@ -146,7 +146,7 @@ async fn multipaxos_serves_again_after_two_of_three_disks_were_destroyed_under_l
 }
 
 #[test]
-fn a_node_that_runs_is_no_survivor() {
+fn a_node_that_runs_is_not_a_survivor() {
     let directory = TestDir::new("recover-running");
     let cluster = Cluster::found(&directory, "raft");
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -157,7 +157,7 @@ fn a_node_that_runs_is_no_survivor() {
 
 /// Its log holds only the entries after the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_snapshot_is_damaged_is_no_survivor() {
+async fn a_node_whose_snapshot_is_damaged_is_not_a_survivor() {
     let directory = TestDir::new("recover-damaged");
     let mut old = Cluster::found(&directory, "raft");
     let load = Load::start(old.client("client"));

@@ -1,4 +1,4 @@
-//! A service of one's own, whose nodes have no configuration: operated by the directory of its
+//! A user's service, whose nodes have no configuration: operated by the directory of its
 //! `ClusterDir`.
 
 use super::cluster::TestDir;

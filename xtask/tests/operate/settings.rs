@@ -65,7 +65,7 @@ async fn timeouts_and_limits_of_multipaxos_change_without_a_restart() {
     changed_under_load("multipaxos", "heartbeat", 3).await;
 }
 
-/// Its terminal was closed, or the program that read its log has ended.
+/// Its terminal was closed, or the program that read its log has exited.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_not_read_follows_sighup() {
     let directory = TestDir::new("unread");

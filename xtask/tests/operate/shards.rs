@@ -14,7 +14,7 @@ use tokio::task::block_in_place;
 
 pub(crate) const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// A call without a session, which the shards know by the machine that it was made at.
+/// A call without a session, which the shards identify by the machine that received it.
 async fn call(client: &Client, node: u16, operation: &Operation) -> Outcome {
     let (node, body) = (NodeId(node), kv::encode(operation));
     loop {
@@ -55,7 +55,7 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
         fs::remove_dir_all(cluster.dir.join(format!("data-{node}"))).unwrap();
         cluster.rejoin_node(node);
         cluster.until_logged(node, "this node votes again");
-        // Its counter of starts is where it was at the payment before.
+        // Its boot number is the same as at the previous payment.
         pay(&cluster.client("client"), node).await;
     }
     let three_vote = |status: &serde_json::Value| {

@@ -1,4 +1,4 @@
-//! Transactions over resources of a service: an operator sees what is in doubt, and settles it.
+//! Transactions over resources of a service: an operator lists the in-doubt ones, and settles them.
 
 use super::cluster::{PATIENCE, TestDir, listed, places};
 use consensus_core::{
@@ -26,7 +26,7 @@ const COORDINATOR: NodeId = NodeId(1);
 const ONE: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
 
-/// Can do all work. A test may hold up its votes.
+/// Votes yes on all work. A test may delay its votes.
 #[derive(Clone, Default)]
 struct Willing(Arc<Mutex<State>>);
 

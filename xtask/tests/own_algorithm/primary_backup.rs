@@ -402,7 +402,7 @@ impl Invariants<PrimaryBackup> for OneSequence {
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
             Event::Committed(run) => self.see(node, run),
-            // The primary says so once in each run.
+            // The primary announces its leadership once per incarnation.
             Event::LeaderChanged { epoch, leader } if *leader == Some(node) => {
                 assert!(*epoch > self.led, "it has led under {epoch} before");
                 self.led = *epoch;

@@ -82,7 +82,7 @@ fn named(member: &str, tables: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn arrows_point_up_the_list_of_members() {
+fn dependencies_point_up_the_list_of_members() {
     let (members, packages) = (members(), packages());
     for (place, member) in members.iter().enumerate() {
         for dependency in named(member, &["dependencies", "build-dependencies"]) {

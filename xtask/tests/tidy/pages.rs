@@ -127,7 +127,8 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
     }
 }
 
-/// The key that `rest`, the text behind a bracket, begins with: names of authors and a year, as in `[Lamport01 §2]`.
+/// The citation key at the start of `rest`, the text after a bracket: author names and a year, as
+/// in `[Lamport01 §2]`.
 fn paper(rest: &str) -> Option<&str> {
     let key = rest.split(|c: char| !c.is_ascii_alphanumeric()).next()?;
     let names = key.trim_end_matches(|c: char| c.is_ascii_digit());

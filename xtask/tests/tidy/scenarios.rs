@@ -93,7 +93,7 @@ fn every_case_is_explained_and_its_tests_exist() {
 }
 
 #[test]
-fn every_sign_of_a_trace_is_explained() {
+fn every_symbol_of_a_trace_is_explained() {
     let page = fs::read_to_string(root().join("docs/scenarios.md")).expect("the page is there");
     let mut signs = BTreeSet::new();
     for file in scenario_files() {

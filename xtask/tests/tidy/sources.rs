@@ -79,7 +79,7 @@ pub(crate) fn code(line: &str) -> &str {
 
 /// Code has no TODO markers: missing features are documented, or have an issue.
 #[test]
-fn nothing_is_left_undone() {
+fn no_todo_markers_are_left() {
     let forbidden = ["todo!(", "unimplemented!(", "dbg!("];
     let this = Path::new("tidy").join("sources.rs");
     for file in all_rust_files()

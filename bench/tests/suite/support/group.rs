@@ -24,14 +24,14 @@ pub(crate) struct Group<A: LogProtocol> {
     pub(crate) directory: TestDir,
 }
 
-/// Whether a node takes itself for the leader.
+/// Whether a node considers itself the leader.
 pub(crate) fn leads<A: LogProtocol>(node: &RunningNode<A>) -> bool {
     let view = node.status().log;
     view.is_some_and(|view| view.role == LogRole::Leader)
 }
 
 impl<A: LogProtocol> Group<A> {
-    /// Nodes 1 to 3, which found it.
+    /// Bootstraps a group of nodes 1 to 3.
     pub(crate) async fn of_three(options: A::Options) -> Self {
         let directory = TestDir::formatted_separately(3);
         let unknown: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
@@ -70,7 +70,7 @@ impl<A: LogProtocol> Group<A> {
         self.nodes.insert(id, node::start(settings).await.unwrap());
     }
 
-    /// Starts a node that did not found the group, at its former address if it had one.
+    /// Starts a node that is not an initial member, at its former address if it had one.
     pub(crate) async fn join(
         &mut self,
         id: u16,
@@ -121,7 +121,7 @@ impl<A: LogProtocol> Group<A> {
         entry.await.unwrap()
     }
 
-    /// Hands over until this node leads.
+    /// Transfers leadership until this node leads.
     pub(crate) async fn lead(&self, id: u16) {
         let led = timeout(TIMEOUT, async {
             while !leads(&self.nodes[&id]) {

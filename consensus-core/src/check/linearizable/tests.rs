@@ -371,7 +371,7 @@ fn response_of_the_wrong_kind_is_a_violation() {
 }
 
 #[test]
-fn keys_are_judged_apart_and_leadership_promises_nothing() {
+fn keys_are_checked_separately_and_leadership_guarantees_nothing() {
     let mut other = put((0, 1), 1, "a");
     other.operation = kv::Operation::Put {
         key: Bytes::from_static(b"other"),

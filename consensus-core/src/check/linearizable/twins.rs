@@ -244,12 +244,12 @@ const MANY: usize = if cfg!(debug_assertions) {
 };
 
 #[test]
-fn many_operations_of_512_clients_are_judged_by_zones() {
+fn many_operations_of_512_clients_are_checked_by_zones() {
     many(false);
 }
 
 #[test]
-fn many_operations_of_512_clients_are_judged_by_witness() {
+fn many_operations_of_512_clients_are_checked_by_witness() {
     many(true);
 }
 

@@ -30,7 +30,7 @@ fn of(group: u32, first: u64, bytes: usize) -> Append {
 }
 
 #[test]
-fn each_group_hears_of_its_own_records_and_waits_for_no_other() {
+fn each_group_is_notified_of_its_own_records_and_waits_for_no_other() {
     let (slow, reports) = (Slow::default(), SharedReports::default());
     let completion = reports.completion();
     let disk = SharedDisk::new(slow.clone(), reports);
@@ -72,7 +72,7 @@ fn a_failure_stops_every_group_those_that_come_later_too() {
 }
 
 #[test]
-fn what_a_full_disk_has_not_written_is_known() {
+fn unwritten_records_of_a_full_disk_are_reported() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(Slow::default(), reports);
@@ -95,7 +95,7 @@ fn what_a_full_disk_has_not_written_is_known() {
 
 /// Nothing else would report this for a group without a replica.
 #[test]
-fn what_a_full_disk_writes_after_the_end_of_a_replica_is_known() {
+fn records_written_after_a_replica_has_stopped_are_reported() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(Slow::default(), reports);
@@ -120,7 +120,7 @@ fn what_a_full_disk_writes_after_the_end_of_a_replica_is_known() {
 /// The group stopped reading while the shared backlog was too large, and nothing else would wake
 /// it.
 #[test]
-fn a_group_without_records_goes_on_when_less_waits() {
+fn a_group_without_records_resumes_when_the_backlog_shrinks() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(Slow::default(), reports);

@@ -4,7 +4,7 @@ use super::*;
 
 mod service_apart;
 
-/// A disk that syncs when the test says so.
+/// A disk that syncs on the test's request.
 #[derive(Clone, Default)]
 struct Manual(Arc<Mutex<(Vec<Append>, usize)>>);
 
@@ -151,7 +151,7 @@ async fn a_held_message_leaves_when_its_record_is_on_disk() {
 
 /// Waking the node's thread takes longer than a short command. The sync duration is still reported.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_waits_for_others_hears_of_its_own_sync_with_their_answer() {
+async fn a_node_that_waits_for_others_learns_of_its_own_sync_with_their_response() {
     let bench = bench(Options::default());
     let answered = tokio::spawn(call(&bench.node, "a"));
     settle().await;
@@ -186,7 +186,7 @@ async fn a_node_is_woken_by_the_own_sync_that_completes_a_majority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_are_on_their_way_before_the_own_disk_is_woken() {
+async fn messages_are_sent_before_the_own_disk_is_woken() {
     let carrier = Arc::new(Notify::new());
     let bench = carried(&carrier, Options::default());
     settle().await;
@@ -198,7 +198,7 @@ async fn messages_are_on_their_way_before_the_own_disk_is_woken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_leaves_before_messages_that_nobody_waits_for() {
+async fn a_response_is_sent_before_messages_that_are_not_urgent() {
     let carrier = Arc::new(Notify::new());
     let bench = carried(&carrier, Options::default());
     let (first, _second) = (call(&bench.node, "a"), call(&bench.node, "b"));
@@ -217,7 +217,7 @@ async fn an_answer_leaves_before_messages_that_nobody_waits_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_looks_for_more_hears_its_disk_its_alarms_and_its_end() {
+async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
     let options = Options {
         idle_poll: Duration::from_secs(3600),
         ..Options::default()
@@ -276,7 +276,7 @@ async fn calls_of_several_clients_wait_for_each_other_and_those_of_one_alone_do_
 }
 
 #[tokio::test(start_paused = true)]
-async fn operators_see_how_long_the_disk_hangs_and_what_the_service_refuses() {
+async fn operators_see_how_long_the_disk_hangs_and_how_many_calls_the_service_rejects() {
     let bench = bench(Options::default());
     let _open = call(&bench.node, "a");
     settle().await;
@@ -323,7 +323,7 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_calls_until_there_is_room() {
+async fn a_full_disk_rejects_calls_until_there_is_room() {
     let bench = bench(Options::default());
     // Let the node go idle, so that only the disk's report can wake it.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -368,7 +368,7 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
 /// Otherwise an overloaded leader could not transfer leadership to a stronger machine, or before it
 /// stops.
 #[tokio::test(start_paused = true)]
-async fn an_operators_request_passes_where_calls_are_refused_as_busy() {
+async fn an_operators_request_passes_where_calls_are_rejected_as_busy() {
     for options in [Options::default(), apart()] {
         let bench = bench(Options {
             calls_queued: 1,
@@ -412,7 +412,7 @@ async fn a_node_without_a_bound_for_its_disk_takes_everything() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_disk_holds_back_the_log_and_not_what_is_urgent() {
+async fn a_slow_disk_holds_back_the_log_but_not_urgent_messages() {
     let bench = bench(Options {
         disk_backlog: 100,
         ..Options::default()
@@ -503,7 +503,7 @@ fn recovered(lsn: u64, number: u64) -> Recovered {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_node_goes_on_after_its_last_record() {
+async fn a_restarted_node_continues_after_its_last_record() {
     let (parts, disk, _) = parts(vec![recovered(4, 1), recovered(5, 2)], Options::default());
     let completion = parts.reports.completion();
     let node = start(parts).expect("starts");
@@ -526,7 +526,7 @@ async fn a_restarted_node_goes_on_after_its_last_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_with_a_gap_or_of_another_protocol_is_refused() {
+async fn a_log_with_a_gap_or_of_another_protocol_is_rejected() {
     let (gap, ..) = parts(vec![recovered(4, 1), recovered(6, 2)], Options::default());
     let error = start(gap).map(drop).expect_err("a record is missing");
     assert!(error.to_string().starts_with("record 6 "), "{error}");

@@ -35,7 +35,7 @@ impl Service<Toy> for Starts {
     fn abandon(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {}
 }
 
-/// Says whether the transport knew the group when the snapshot was opened.
+/// Reports whether the transport knew the group when the snapshot was opened.
 #[derive(Default)]
 struct Keeper(OnceLock<watch::Receiver<Option<Arc<Group>>>>);
 

@@ -68,7 +68,7 @@ impl Service<Toy> for Slow {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_has_its_answer_while_the_next_command_takes_long() {
+async fn a_caller_has_its_response_while_the_next_command_takes_long() {
     let options = apart();
     let (wakeups, counters) = (Arc::<EventCount>::default(), Arc::<Counters>::default());
     let handle = Handle::new(
@@ -107,7 +107,7 @@ async fn a_caller_has_its_answer_while_the_next_command_takes_long() {
 
 /// Waking a thread takes longer than a short command.
 #[test]
-fn a_service_is_not_woken_for_what_can_wait_unless_its_node_reads_no_more() {
+fn a_service_is_not_woken_for_deferrable_events_unless_its_node_stops_reading() {
     let limit = 2;
     let channel = || ServiceChannel::<Toy>::new(Arc::default(), Arc::default());
     let wakes = |channel: &ServiceChannel<Toy>, log_bytes, event| {

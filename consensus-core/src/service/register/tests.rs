@@ -217,7 +217,7 @@ fn a_put_reads_once_and_then_trusts_its_cache() {
 }
 
 #[test]
-fn a_put_that_loses_a_version_goes_on_at_the_next() {
+fn a_put_that_loses_a_version_continues_at_the_next() {
     let mut s = story(1);
     s.call(&put("x"));
     let read = s.read();
@@ -373,7 +373,7 @@ fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
 }
 
 #[test]
-fn a_get_gives_the_clients_value_back() {
+fn a_get_returns_the_clients_value() {
     let mut s = story(1);
     s.call(&Operation::Get { key: KEY });
     let read = s.read();

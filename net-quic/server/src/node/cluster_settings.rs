@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_judged_by_the_majority_of_the_nodes() {
+    fn a_file_is_compared_with_the_majority_of_the_nodes() {
         let status = |groups: &str, differences: &[&str]| json!({"settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
         let (healthy, older) = (status("4", &[]), json!({"connected": [9]}));
         let (equal, other) = (status("4", &["…"]), status("3", &["…"]));

@@ -84,7 +84,7 @@ async fn a_host_shows_that_its_disk_is_full() {
 
 /// Otherwise the alert for expiring certificates would never fire.
 #[tokio::test]
-async fn a_host_without_groups_shows_when_its_certificate_ends() {
+async fn a_host_without_groups_shows_when_its_certificate_expires() {
     let hosts = Hosts::start().await;
     let page = hosts.hosts[&1].metrics();
     assert!(

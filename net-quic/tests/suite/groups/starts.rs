@@ -69,7 +69,7 @@ async fn bootstrap(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, Sta
 /// Otherwise its `founding` file would be replaced, and its snapshots deleted, while the new
 /// replica runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended() {
+async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes() {
     let alone = Alone::new();
     let host = alone.host().await;
     let replica = bootstrap(&host, GROUP).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_group_whose_removal_was_given_up_does_not_start_before_that_has_ended
 
 /// An operator has cleaned up, or copied the data directory without its subdirectories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_replica_stays_removed_without_the_file_that_says_so() {
+async fn a_removed_replica_stays_removed_without_its_tombstone() {
     let alone = Alone::new();
     let host = alone.host().await;
     let replica = bootstrap(&host, GROUP).await.unwrap();

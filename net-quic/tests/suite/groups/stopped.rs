@@ -108,7 +108,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
 
 /// Tokio's blocking pool has a limited number of threads.
 #[test]
-fn applications_that_hold_every_thread_do_not_keep_a_host_from_its_end() {
+fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .max_blocking_threads(2)

@@ -75,7 +75,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
 /// The program may hold its replicas for longer, as the example in the documentation of `Host`
 /// does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_has_ended_leaves_its_address_though_its_replicas_are_kept() {
+async fn a_stopped_host_releases_its_address_though_its_replicas_are_kept() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
     let host = hosts.hosts.remove(&1).unwrap();

@@ -21,7 +21,7 @@ fn leader(nodes: &[Running<Raft>]) -> Option<usize> {
 /// dequeued, not against the node's last clock reading, because the lease may have expired. The
 /// test advances the clock manually.
 #[tokio::test(start_paused = true)]
-async fn rf19_a_lease_is_judged_after_the_call_is_taken() {
+async fn rf19_a_lease_is_checked_after_the_call_is_dequeued() {
     let options = Options {
         lease_percent: Some(99),
         ..Options::default()

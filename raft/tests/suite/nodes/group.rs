@@ -86,7 +86,7 @@ impl Group {
         limits: Limits,
         tune: impl FnOnce(&mut Settings<Raft>),
     ) -> Result<ReplicaNode<Raft>, StartError> {
-        // A port is free again a moment after its node has ended.
+        // A port is released shortly after its node has stopped.
         let address = self.dir.address(NodeId(id));
         until("the port is free", || UdpSocket::bind(address).is_ok()).await;
         let mut settings = self.dir.settings::<Raft>(NodeId(id))?;

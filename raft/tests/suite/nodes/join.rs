@@ -9,7 +9,7 @@ use net_quic::{SessionOptions, processes::free_addresses};
 use raft::Raft;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_joins_by_one_call_and_counts_after_another_is_let_go() {
+async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     let group = Group::new();
     let slots = [(); 4].map(|()| Slots::default());
     let mut founders = Vec::new();

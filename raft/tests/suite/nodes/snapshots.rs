@@ -100,7 +100,7 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
     drop(one);
 }
 
-/// RF-85: a transfer that is cut off goes on where it was, and meanwhile no other node is elected.
+/// RF-85: an interrupted transfer resumes at its offset, and meanwhile no other node is elected.
 #[test]
 fn an_interrupted_transfer_resumes_at_its_offset() {
     in_virtual_time(async {

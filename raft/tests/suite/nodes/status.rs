@@ -87,7 +87,7 @@ impl LogFile for HangingFile {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_told_with_epochs_that_only_grow() {
+async fn leadership_is_reported_with_epochs_that_only_grow() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let mut nodes = Vec::new();
@@ -98,7 +98,7 @@ async fn leadership_is_told_with_epochs_that_only_grow() {
     let first = ready.leadership.leader.expect("ready means led");
     assert_eq!(ready.epoch, ready.leadership.epoch);
 
-    // A subscriber from before the leader goes.
+    // Subscribe before the leader stops.
     let place = nodes.iter().position(|node| node.id() != first).unwrap();
     let mut told = nodes[place].leaderships();
     let mut before = told.next().await.expect("it runs");
@@ -125,7 +125,7 @@ async fn leadership_is_told_with_epochs_that_only_grow() {
 
 /// The status must never wait for an fsync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_disk_hangs_says_so() {
+async fn a_node_whose_disk_hangs_reports_it() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let disk = HangingDisk::default();
@@ -187,7 +187,7 @@ async fn a_node_whose_disk_hangs_says_so() {
 /// recovers. `slow_disk_keeps_leadership` shows, in virtual time, that a mere latency spike changes
 /// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_gives_way() {
+async fn a_leader_whose_disk_hangs_steps_down() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let disks: [HangingDisk; 3] = Default::default();

@@ -17,8 +17,9 @@ pub(super) fn one_shard() -> ShardOptions {
     }
 }
 
-/// A shard's state is written in pieces, to the group's log and as a snapshot: a leader whose records wait for long
-/// takes its disk for hung and resigns, and with it those of all other shards.
+/// A shard's state is written in pieces, to the group's log and as a snapshot: a leader whose
+/// records wait too long considers its disk hung and steps down, and with it those of all other
+/// shards.
 #[test]
 fn a_long_state_never_holds_the_disk_for_long() {
     const STATE: u64 = 32 << 20;

@@ -1,4 +1,4 @@
-//! Three machines that host three shards, for stories that a test tells step by step.
+//! Three machines that host three shards, for tests that proceed step by step.
 
 use super::{ShardOptions, Shards};
 use bytes::Bytes;
@@ -16,11 +16,11 @@ pub(super) const DELAY: Duration = Duration::from_millis(1);
 /// Short enough to change no order.
 const SYNC: Duration = Duration::from_micros(1);
 
-/// Three machines without other faults than those that a test makes.
+/// Three machines with no faults except those that a test injects.
 pub(super) struct Cluster {
     pub(super) world: World<Shards>,
     calls: u64,
-    /// Who calls next.
+    /// The client that makes the next call.
     pub(super) client: ClientId,
     pub(super) answers: BTreeMap<CallId, (Time, Outcome)>,
 }

@@ -242,7 +242,7 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
 
 /// Each retransmitted query would return the whole page.
 #[test]
-fn a_long_page_is_not_asked_for_again_while_it_may_be_on_its_way() {
+fn a_long_page_is_not_asked_for_again_while_it_may_be_in_flight() {
     let messages = |delay| {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         let cutting = cluster.call(0, 1, &Operation::Cut {});

@@ -1,4 +1,5 @@
-//! Transactions that meet: on their way to one shard before the other, as links of different length make them.
+//! Interleaved transactions, which reach one shard before the other because links have different
+//! delays.
 
 use super::{
     ShardOptions, Shards,
@@ -35,7 +36,7 @@ const fn node(place: usize) -> NodeId {
     NodeId(place as u16 + 1)
 }
 
-/// A read whose question reaches one shard before a transfer, and the other after it.
+/// A read whose query reaches one shard before a transfer, and the other after it.
 fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
     let (mut cluster, [first, second, reader]) = led_apart(options);
     let [from, to, _] = keys();
@@ -95,7 +96,7 @@ fn a_read_completes_while_others_write_without_a_pause() {
 }
 
 #[test]
-fn a_value_that_nobody_could_read_is_rejected() {
+fn a_value_that_no_client_could_read_is_rejected() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
     let [key, ..] = keys();
     let append = |value: Bytes| Operation::Transact {
@@ -255,7 +256,7 @@ fn leaders_that_do_not_reach_each_other_continue_by_way_of_a_third_machine() {
 }
 
 #[test]
-fn a_link_that_is_cut_in_one_direction_is_gone_around_as_well() {
+fn a_link_that_is_cut_in_one_direction_is_bypassed_too() {
     transact_around_a_cut(&[(1, 0)]);
     transact_around_a_cut(&[(0, 1)]);
 }

@@ -143,7 +143,8 @@ fn dies_after(
     let limit = died + Duration::from_secs(5);
     let survivor = (victim + 1) % 3;
     let (mut elected, mut early) = (None, None);
-    // The repeated transfer is in doubt for a while as well, like any other: that is not the death's doing.
+    // The repeated transfer is in doubt for a while as well, like any other; the failure is not the
+    // cause.
     let mut interrupted = BTreeSet::new();
     loop {
         let hosts = cluster.hosts();
@@ -205,7 +206,7 @@ fn any_machine_may_die_at_any_step() {
     assert!(longest.1 <= DELAY * 12, "in doubt for {:?}", longest.1);
 }
 
-/// Few copies of a long write are sent, for they would fill a slow link.
+/// Few copies of a long write are sent, because they would fill a slow link.
 #[test]
 fn a_long_write_is_delayed_by_a_crash_no_more_than_a_short_one() {
     let [key, ..] = keys();

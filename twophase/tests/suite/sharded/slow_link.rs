@@ -16,10 +16,11 @@ use std::{collections::BTreeMap, time::Duration};
 const SHARD: NodeId = NodeId(1);
 /// One way.
 const DELAY: Duration = Duration::from_millis(1);
-/// Of a byte on the slow link: 1 Mbit/s.
+/// Transmission time of a byte on the slow link: 1 Mbit/s.
 const BYTE: Duration = Duration::from_micros(8);
 
-/// Three machines with one shard. Parts of snapshots go over slow links, and all else overtakes them, as a transport has it.
+/// Three machines with one shard. Snapshot chunks use slow links, and all other messages overtake
+/// them, as in a real transport.
 #[derive(Default)]
 struct Network {
     machines: BTreeMap<NodeId, Machine>,

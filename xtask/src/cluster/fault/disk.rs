@@ -293,7 +293,7 @@ mod tests {
 
     /// Regression test: a node that panicked or hung on the damage counted as having detected it.
     #[test]
-    fn a_node_refuses_its_disk_with_status_2_and_an_error_about_it() {
+    fn a_node_rejects_its_disk_with_status_2_and_an_error_about_it() {
         let data = Path::new("/runs/raft-1/data-2");
         let damaged = "/runs/raft-1/data-2/0001.wal is damaged at byte 512: it ends early";
         let panicked = "thread 'main' panicked at wal.rs:7 / error: /runs/raft-1/data-2/0001.wal";

@@ -12,7 +12,7 @@ use crate::{
     reason = "the service must block meanwhile"
 )]
 #[tokio::test(start_paused = true)]
-async fn a_service_that_is_many_bytes_behind_holds_back_the_log_and_not_what_is_urgent() {
+async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_messages() {
     let options = Options {
         events_waiting: 1,
         ..apart()
@@ -55,7 +55,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_and_not_what_is_
     reason = "the service must block meanwhile"
 )]
 #[tokio::test(start_paused = true)]
-async fn a_node_reads_on_when_its_service_has_handled_enough_of_a_batch() {
+async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch() {
     let options = Options {
         events_waiting: 2,
         ..apart()
@@ -91,7 +91,7 @@ async fn a_node_reads_on_when_its_service_has_handled_enough_of_a_batch() {
     reason = "the services must block meanwhile"
 )]
 #[test]
-fn a_node_whose_service_finds_no_thread_says_so_and_ends_in_order() {
+fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -139,7 +139,7 @@ fn a_node_whose_service_finds_no_thread_says_so_and_ends_in_order() {
     clippy::await_holding_lock,
     reason = "the service must block meanwhile"
 )]
-async fn one_of_many_services_hangs_and_another_answers() {
+async fn one_of_many_services_hangs_and_another_responds() {
     let (awake, busy) = (AwakeGroups::default(), Answer::Refused(Refusal::Busy));
     let [(hanging, door), (healthy, _)] = [(); 2].map(|()| {
         let (parts, ..) = parts(Vec::new(), apart());
@@ -165,10 +165,10 @@ async fn one_of_many_services_hangs_and_another_answers() {
 
 #[tokio::test]
 async fn a_service_that_was_quick_and_then_hangs_holds_up_no_other() {
-    one_of_many_services_hangs_and_another_answers().await;
+    one_of_many_services_hangs_and_another_responds().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nor_does_it_while_the_clock_stands_still() {
-    one_of_many_services_hangs_and_another_answers().await;
+async fn a_hung_service_holds_up_no_other_while_the_clock_is_paused() {
+    one_of_many_services_hangs_and_another_responds().await;
 }

@@ -180,7 +180,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
 
 /// The advice to move a key to the top applies only to top-level settings.
 #[test]
-fn a_key_that_no_table_has_is_not_sent_elsewhere() {
+fn an_unknown_key_gets_no_advice_to_move_it() {
     let text = GOOD.replacen("authority", "autority", 1);
     let error = read("typo", &text).expect_err("no such key").to_string();
     assert!(error.contains("unknown field `autority`"), "{error}");
@@ -253,7 +253,7 @@ fn host_names_are_taken_for_peers_and_to_listen_at() {
 /// Regression test: Debian resolves a machine's own name to 127.0.1.1, so the node started but was
 /// unreachable.
 #[test]
-fn a_node_does_not_listen_at_a_name_that_leads_no_other_machine_to_it() {
+fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
     let named = GOOD.replacen("127.0.0.1:4700", "localhost:4700", 1);
     let listing = |other| format!("{named}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
     read("all here", &listing("127.0.0.1:4701")).expect("both are on this machine");

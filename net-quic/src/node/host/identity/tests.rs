@@ -63,7 +63,7 @@ fn added(disk: DiskId, index: u64, committed: u64) -> ReplicaIdentity {
     replica
 }
 
-/// A replica of node 3 that takes itself for an initial member.
+/// A replica of node 3 that considers itself an initial member.
 fn initial(disk: DiskId) -> ReplicaIdentity {
     ReplicaIdentity::new(THREE, OwnDisk::initial(disk), Lsn(0), connected_with(disk))
 }
