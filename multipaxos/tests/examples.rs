@@ -28,7 +28,7 @@ fn start(test: &str) -> Processes {
 }
 
 fn next(client: &mut Listening) -> String {
-    client.next_line().expect("it goes on")
+    client.next_line().expect("it continues")
 }
 
 /// Waits until a client reports that it holds `name`. Returns its token.
@@ -53,7 +53,7 @@ impl Printer {
     fn turn(&self, service: &Processes, victim: NodeId, is_killed_first: bool) {
         let mut holder = service.listen(&["hold", "printer", "60"]);
         let token = token(&mut holder, "printer");
-        let mut seen = self.seen.try_lock().expect("nobody else is at it");
+        let mut seen = self.seen.try_lock().expect("no other client holds it");
         assert!(*seen < token, "{token} after {seen}");
         *seen = token;
         let _outage = self.outage.lock().unwrap();

@@ -38,7 +38,7 @@ fn alone() -> MutexGuard<'static, ()> {
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn next(watch: &mut Listening) -> String {
-    watch.next_line().expect("it goes on")
+    watch.next_line().expect("it continues")
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn until_response(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
         }
         assert!(
             began.elapsed() < Duration::from_secs(60),
-            "nobody listens at {at}"
+            "no server listens at {at}"
         );
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -358,7 +358,7 @@ fn a_store_that_is_told_to_stop_completes_open_requests_first() {
     assert!(kill.status().unwrap().success());
     let began = Instant::now();
     while TcpStream::connect(at).is_ok() {
-        assert!(began.elapsed() < Duration::from_secs(60), "it goes on");
+        assert!(began.elapsed() < Duration::from_secs(60), "it continues");
         std::thread::sleep(Duration::from_millis(10));
     }
     open.write_all(b"hello").unwrap();

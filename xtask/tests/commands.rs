@@ -176,7 +176,7 @@ fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
         .spawn()
         .expect("it can be run");
     drop(command.stdout.take());
-    let output = command.wait_with_output().expect("it ends");
+    let output = command.wait_with_output().expect("it exits");
     let said = text(&output.stderr);
     assert!(output.status.success(), "{said}");
     assert!(!said.contains("panicked"), "{said}");
@@ -372,7 +372,7 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
             .spawn()
             .expect("it can be run");
         pid = running.id();
-        running.wait_with_output().expect("it ends")
+        running.wait_with_output().expect("it exits")
     });
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -416,7 +416,7 @@ fn a_killed_command_leaves_no_process_behind() {
     let pid = running.id();
     eventually("three nodes start", || nodes_of(pid).len() == 3);
     running.kill().expect("it runs");
-    running.wait().expect("it ends");
+    running.wait().expect("it exits");
     eventually("they end", || nodes_of(pid).is_empty());
     let left = directory
         .path()
@@ -454,7 +454,7 @@ fn a_cluster_continues_when_its_program_is_replaced() {
     });
     fs::remove_file(&program).expect("it is ours");
     fs::write(&program, "another version").expect("it is ours");
-    let output = running.wait_with_output().expect("it ends");
+    let output = running.wait_with_output().expect("it exits");
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 

@@ -217,7 +217,7 @@ async fn leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
     };
     timeout(Duration::from_secs(30), agreed)
         .await
-        .unwrap_or_else(|_| panic!("{}: nobody leads", A::NAME))
+        .unwrap_or_else(|_| panic!("{}: no node leads", A::NAME))
 }
 
 /// There is one leader, and no node becomes a candidate after its election.
@@ -385,7 +385,7 @@ async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
         kv::encode(&Operation::Get { key })
     };
     let Ok(Answer::Done(old)) = call(0, 1, 2, get()).await else {
-        panic!("{}: the leader does not answer", A::NAME);
+        panic!("{}: the leader does not respond", A::NAME);
     };
     for other in 2..=5 {
         distances.set(NodeId(1), NodeId(other), None);

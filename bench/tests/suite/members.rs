@@ -59,19 +59,22 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.add(member).await;
     group.promote(4).await;
     // The response comes from the leader; the new node learns of it one message later.
-    until("it votes, and applies what the others do", || {
-        let of = |id| {
-            group.nodes[&id]
-                .counts()
-                .iter()
-                .find(|(name, _)| *name == "applied")
-        };
-        let applies = of(4)
-            .zip(of(2))
-            .is_some_and(|(four, two)| four.1 > 0 && four.1 + 5000 > two.1);
-        let known = group.nodes[&4].group();
-        applies && known.is_some_and(|known| known.is_voter(NodeId(4)))
-    })
+    until(
+        "it votes, and applies the same entries as the others",
+        || {
+            let of = |id| {
+                group.nodes[&id]
+                    .counts()
+                    .iter()
+                    .find(|(name, _)| *name == "applied")
+            };
+            let applies = of(4)
+                .zip(of(2))
+                .is_some_and(|(four, two)| four.1 > 0 && four.1 + 5000 > two.1);
+            let known = group.nodes[&4].group();
+            applies && known.is_some_and(|known| known.is_voter(NodeId(4)))
+        },
+    )
     .await;
 
     // The leader removes itself: it steps down, and the others elect another.
@@ -84,7 +87,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     .await;
     load.goes_on(50).await;
     group.stop(leader.0).await;
-    until("nobody looks for it any more", || {
+    until("no node dials it any more", || {
         let mut nodes = group.nodes.values();
         nodes.all(|node| {
             node.group()

@@ -44,7 +44,7 @@ fn keeps_every_promise<A: Algorithm>(seeds: u64) {
     ] {
         assert!(
             sum.checks.get(name).is_some_and(|n| *n > 0),
-            "{name} was never judged"
+            "{name} was never checked"
         );
     }
 }
@@ -106,7 +106,7 @@ impl Deposed {
         };
         let world = laboratory.world::<OverRaft>().expect("it starts");
         let old = world.protocol(NodeId(1)).and_then(OverRaft::leader);
-        let old = old.expect("somebody leads");
+        let old = old.expect("a node leads");
         let mut others: Vec<_> = (1..=5).map(NodeId).filter(|node| *node != old).collect();
         let participant = others.remove(0);
         let mut deposed = Self {
@@ -281,7 +281,11 @@ fn tp32_a_late_proposal_of_a_deposed_host_never_commits() {
         let late = outcomes.filter(|(_, transaction, _)| *transaction == late);
         late.map(|(node, _, outcome)| (*node, *outcome)).collect()
     };
-    assert_eq!(told(&deposed), [], "both have voted, and nobody is told");
+    assert_eq!(
+        told(&deposed),
+        [],
+        "both have voted, and neither knows the outcome"
+    );
     deposed.part(false);
     deposed.pass(30_000);
     let mut ends = told(&deposed);
@@ -299,7 +303,7 @@ fn a_deposed_host_reports_that_it_no_longer_coordinates() {
     assert!(!deposed.moved.contains(&deposed.old), "it does not know");
     deposed.part(false);
     deposed.pass(30_000);
-    assert!(deposed.moved.contains(&deposed.old), "nothing was said");
+    assert!(deposed.moved.contains(&deposed.old), "nothing was reported");
 }
 
 /// The additional cost is one round of the group: a client gets its response after four delays

@@ -66,7 +66,7 @@ async fn every_call_of_many_clients_completes(options: Options) {
         });
     }
     while let Some(client) = clients.join_next().await {
-        client.expect("every answer is the right one");
+        client.expect("every response is correct");
     }
     for node in &nodes {
         until_open(node, 0).await;

@@ -147,7 +147,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
         let harmless = [Operation::Read, Operation::Remove, Operation::Allocate];
         assert!(
             rejected || told.failure.is_some() || harmless.contains(&failed),
-            "{case}: nobody was told"
+            "{case}: no error was reported"
         );
         fail(&disk, None);
         images += survives(&disk, told.durable(), &case);
@@ -247,7 +247,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         Operation::Allocate,
     ]);
     println!("{:?} calls found no room, {images} crash images", met.0);
-    assert!(full_at_start, "a start without room says so");
+    assert!(full_at_start, "a start without space reports it");
 }
 
 /// S7: a log that cannot be read is not an empty one. Nothing is changed, and the start after it has
@@ -307,5 +307,8 @@ fn s11_a_stalled_disk_acknowledges_nothing_and_catches_up_in_one_sync() {
     reports.until_durable(1000);
     assert_eq!(opened.wal.backlog(), 0);
     let syncs = disk.state().faults.syncs - before;
-    assert!(syncs <= 3, "{syncs} syncs for what came during one");
+    assert!(
+        syncs <= 3,
+        "{syncs} syncs for the records that arrived during one"
+    );
 }

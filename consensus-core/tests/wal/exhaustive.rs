@@ -96,7 +96,7 @@ pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
         let pending = state.pending();
         assert!(
             pending <= 12,
-            "{pending} changes at once are too many to try"
+            "{pending} pending changes are too many to try"
         );
         for kept in 0..1u64 << pending {
             let image = state.crash(kept);

@@ -133,7 +133,7 @@ fn no_crash_loses_records_that_are_rewritten_or_brings_the_old_ones_back() {
     let (mut old, mut new) = (0, 0);
     for state in disk.history() {
         let pending = state.pending();
-        assert!(pending <= 12, "{pending} changes at once are too many");
+        assert!(pending <= 12, "{pending} pending changes are too many");
         for kept in 0..1_u64 << pending {
             let opened = try_open(&state.crash(kept), &Reports::default()).unwrap();
             let (numbers, found): (Vec<_>, Vec<_>) = opened

@@ -80,7 +80,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
         let pending = state.pending();
         assert!(
             pending <= 12,
-            "{pending} changes at once are too many to try"
+            "{pending} pending changes are too many to try"
         );
         for bits in 0..1u64 << pending {
             states += 1;
@@ -121,7 +121,7 @@ fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
         );
         assert!(
             store.outgoing(manifest(5).id).is_err(),
-            "it is sent to nobody"
+            "it is not sent to any peer"
         );
         assert_eq!(store.damage(), [error]);
         assert_eq!(

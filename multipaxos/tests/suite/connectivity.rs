@@ -37,7 +37,7 @@ fn a_cluster_elects_one_leader_and_keeps_it() {
         let round = highest_round(&cluster, count);
         cluster.run(10 * SECOND);
         assert_eq!(cluster.leaders(), [leader]);
-        assert_eq!(highest_round(&cluster, count), round, "nobody campaigned");
+        assert_eq!(highest_round(&cluster, count), round, "no node campaigned");
     }
 }
 

@@ -261,7 +261,7 @@ fn a_removed_leader_hands_over_and_disrupts_no_node() {
     assert_eq!(
         cluster.status(successors[0]).promised,
         promised,
-        "nobody campaigned"
+        "no node campaigned"
     );
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 20);

@@ -75,6 +75,6 @@ mod tests {
         leads.send_replace((Epoch::ZERO, None));
         assert_eq!(warnings.recv().await, Some(()), "the leader is lost");
         drop(leads);
-        assert_eq!(warnings.recv().await, None, "the node has ended");
+        assert_eq!(warnings.recv().await, None, "the node has stopped");
     }
 }

@@ -348,10 +348,7 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
     let late = client
         .call_at(NodeId(1), ClientId(1), Sequence(2), Bytes::new(), SHORT)
         .await;
-    assert!(
-        !late.unwrap_err().is_unknown(),
-        "nobody is there to be asked"
-    );
+    assert!(!late.unwrap_err().is_unknown(), "no node is reachable");
 }
 
 /// At the limit the node stops reading, so further requests wait at the client.

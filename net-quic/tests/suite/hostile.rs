@@ -163,7 +163,10 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
             Duration::from_millis(500),
         )
         .await;
-    assert!(called.is_err(), "a revoked client was answered: {called:?}");
+    assert!(
+        called.is_err(),
+        "a revoked client got a response: {called:?}"
+    );
     assert_eq!(one.endpoint.connected(), [NodeId(3)]);
 }
 

@@ -49,7 +49,10 @@ async fn rejected(ca: &ClusterCa, one: &mut Node, knocked: Option<Raw>, counter:
     if let Some(raw) = knocked {
         raw.connection.closed().await;
     }
-    assert!(one.endpoint.connected().is_empty(), "nobody was let in");
+    assert!(
+        one.endpoint.connected().is_empty(),
+        "no connection was accepted"
+    );
     let mut two = node(ca, 2, 1);
     introduce(&[one, &two]);
     two.connected_to(1).await;

@@ -74,7 +74,7 @@ fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
         assert_eq!(
             failed.sum::<u64>(),
             0,
-            "it goes on over the next connection"
+            "it resumes over the next connection"
         );
         drop((initial_members, four));
     });

@@ -138,7 +138,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         one.lost.try_recv().is_err(),
         "no connection was lost before its successor stood"
     );
-    assert_eq!(one.count(Counter::PeersLost), 0, "nobody is told of a loss");
+    assert_eq!(one.count(Counter::PeersLost), 0, "no lost peer is reported");
     let identity = node_identity(&old, 3).trusting(vec![new.certificate().clone()]);
     let _knocked = knock(&one, &identity, PEER, &raw::hello(3, 1).frame()).await;
     until("the old certificate is rejected", || {

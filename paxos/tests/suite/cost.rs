@@ -102,7 +102,7 @@ fn undecided(backoff: Backoff, proposers: usize) -> (usize, f64) {
     let verdicts: Vec<_> = (0..60)
         .map(|seed| {
             duel.fight::<Paxos>(seed, &request, "Prepare", &is_chosen)
-                .expect("nobody crashes")
+                .expect("no node crashes")
         })
         .collect();
     let attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();

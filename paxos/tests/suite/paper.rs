@@ -75,7 +75,10 @@ fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     );
     c.sync(2);
     c.deliver(2, 1, "Promise");
-    assert!(!c.has(1, 2, "Accept"), "one promise on disk is no quorum");
+    assert!(
+        !c.has(1, 2, "Accept"),
+        "one promise on disk is not a quorum"
+    );
     c.sync(1);
     c.deliver(1, 2, "Accept");
     assert!(
@@ -87,7 +90,7 @@ fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     assert_eq!(
         c.chosen(1, token),
         None,
-        "one acceptance on disk is no quorum"
+        "one acceptance on disk is not a quorum"
     );
     c.sync(1);
     assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
@@ -170,7 +173,10 @@ fn px_03_one_ballot_carries_one_value() {
     let status = consensus_core::Protocol::status(&c[2].protocol);
     assert_eq!(status.refused.second_values, 1);
     c.invent(1, 2, accept(1, 1, "x"));
-    assert!(c.has(2, 1, "Accepted"), "a repeat of the first is answered");
+    assert!(
+        c.has(2, 1, "Accepted"),
+        "a repeat of the first gets a response"
+    );
 }
 
 /// PX-05: a quorum is a set of acceptors; a duplicate changes nothing.

@@ -76,7 +76,7 @@ impl Machine {
         let rest = self.written.split_off(durable);
         assert!(
             !rest.iter().any(is_durable),
-            "what is durable is no prefix of the log"
+            "the durable records are not a prefix of the log"
         );
         let resting = replicas().filter(|replica| replica.rests).count();
         counts.some_rest += u64::from(0 < resting && resting < self.replicas.len());

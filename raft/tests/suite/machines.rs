@@ -81,7 +81,7 @@ impl StateMachine for Store {
     fn read(&self, _: Index, query: &[u8]) -> Bytes {
         assert!(
             self.bug != Some(Bug::PanicsAtQueries),
-            "the planted bug strikes"
+            "the planted bug is triggered"
         );
         let value = self.words.get(str::from_utf8(query).unwrap());
         value.cloned().unwrap_or_default().into()
@@ -216,7 +216,11 @@ fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
     let _inside = runtime.enter();
     let inside = found(Bug::PanicsAtQueries, 5);
     assert!(inside.1.starts_with("panic: node "), "{}", inside.1);
-    assert!(inside.1.contains("the planted bug strikes"), "{}", inside.1);
+    assert!(
+        inside.1.contains("the planted bug is triggered"),
+        "{}",
+        inside.1
+    );
     assert_eq!(inside, alone);
 }
 

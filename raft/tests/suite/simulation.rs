@@ -25,12 +25,12 @@ fn three_hundred_seeds_keep_every_guarantee() {
     let sum = hold::<Raft>(0..300, &Settings::default(), &|_| {});
     assert!(
         sum.faults.len() >= 12,
-        "few kinds of fault really struck: {:?}",
+        "too few kinds of fault were injected: {:?}",
         sum.faults
     );
     assert!(
         sum.operations - sum.unknown > 10_000,
-        "few operations were answered: {}",
+        "too few operations completed: {}",
         sum.operations
     );
     assert!(

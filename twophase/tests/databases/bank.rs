@@ -186,7 +186,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                 assert!(Instant::now() < until, "{why}");
                 std::thread::sleep(Duration::from_millis(20));
             }
-            unreachable!("the clock goes on")
+            unreachable!("the clock advances")
         }
     }
 

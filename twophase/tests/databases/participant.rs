@@ -65,7 +65,7 @@ impl<R: Resource> Participant<R> {
             self.resource.take(&mut self.said);
             if self.said.is_empty() {
                 let rings = tokio::time::timeout(TIMEOUT, self.bell.0.notified());
-                rings.await.expect("it says something in time");
+                rings.await.expect("it sends a request in time");
             }
         }
         self.said.remove(0)
@@ -129,7 +129,7 @@ impl<R: Resource> Participant<R> {
     /// Sends the participant an outcome, and waits until it is applied.
     pub(crate) async fn end(&mut self, event: Event) {
         let (Event::Commit { transaction, .. } | Event::Abort { transaction }) = &event else {
-            panic!("{event:?} is no outcome");
+            panic!("{event:?} is not an outcome");
         };
         let transaction = *transaction;
         self.resource.tell(event);

@@ -362,7 +362,7 @@ pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
 }
 
 /// An operator has finished prepared transactions in the database, contrary to their outcome.
-pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
+pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settled() {
     let server = server().await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found().await, []);

@@ -92,7 +92,7 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
 }
 
 /// Its locks last as long as its statement, and surveys look at all tables.
-pub(crate) async fn a_table_that_is_being_made_delays_no_work() {
+pub(crate) async fn a_table_that_is_being_created_delays_no_work() {
     let server = server().await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
@@ -115,7 +115,7 @@ pub(crate) async fn a_table_that_is_being_made_delays_no_work() {
 }
 
 /// A role without the privilege to create tables is given the statement for an administrator.
-pub(crate) async fn a_role_is_told_what_it_lacks() {
+pub(crate) async fn a_role_is_told_its_missing_privileges() {
     let server = server().await;
     server.run("CREATE USER clerk@localhost").await;
     let rights = "GRANT SELECT, INSERT, UPDATE, DELETE ON bank.* TO clerk@localhost";
@@ -150,7 +150,7 @@ pub(crate) async fn a_role_is_told_what_it_lacks() {
 
 /// A restarted participant first reports its prepared transactions, leaves those of others alone,
 /// and applies the decided outcomes.
-pub(crate) async fn a_start_says_what_is_held_and_touches_nobody_elses() {
+pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_alone() {
     let mut server = server().await;
     let mut other = server.connection().await;
     for sql in ["XA START 'x'", &insert(9), "XA END 'x'", "XA PREPARE 'x'"] {

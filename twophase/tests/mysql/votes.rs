@@ -119,7 +119,7 @@ pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
 }
 
 /// Work that has written is not mistaken for read-only work.
-pub(crate) async fn what_was_written_is_counted_in_every_sql_mode() {
+pub(crate) async fn written_rows_are_counted_in_every_sql_mode() {
     let mut server = server().await;
     server
         .restart_with(&["--sql-mode=NO_BACKSLASH_ESCAPES"])

@@ -89,7 +89,7 @@ fn encode(saved: &Saved) -> Bytes {
 
 /// A participant remembers some thousand commits. A lost one among them is listed also when newer ones have taken its place.
 /// If it was the oldest, there may be more.
-pub(crate) async fn what_is_lost_stays_listed_while_thousands_are_committed() {
+pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     let server = server_with_role().await;
     for (lost, forgotten, why) in [
         (10_000, vec![], Discrepancy::Lost),
@@ -237,7 +237,7 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
 
 /// An operator has committed a transaction that its coordinator aborts. The participant's log does
 /// not repeat an abort.
-pub(crate) async fn what_was_committed_by_hand_is_listed_after_a_restart() {
+pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     let server = server_with_role().await;
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found().await;
@@ -287,7 +287,7 @@ pub(crate) async fn what_was_committed_by_hand_is_listed_after_a_restart() {
 }
 
 /// An administrator has rolled it back, and its work is undone in the other databases instead of being done again here.
-pub(crate) async fn what_is_settled_as_aborted_is_not_committed() {
+pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     let server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found().await;

@@ -217,7 +217,7 @@ pub(crate) async fn a_failure_that_is_over_is_not_reported() {
 }
 
 /// An administrator makes the table when the participant has already committed without it.
-pub(crate) async fn a_table_that_is_made_later_puts_no_commit_in_question() {
+pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     let server = crate::listed::server_with_role().await;
     let mut config = server.config();
     config.user("app");
@@ -293,7 +293,7 @@ impl Wake for Panics {
 
 /// Otherwise it would look healthy and never respond. The survey interval and the number of
 /// connections may have their largest values.
-pub(crate) async fn a_participant_that_has_panicked_says_so() {
+pub(crate) async fn a_participant_that_has_panicked_reports_it() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.sweep = Duration::MAX;
@@ -413,7 +413,7 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
 
 /// Without a marker table, a transaction number proves a commit. A server restored from an older
 /// copy of its files reuses that number.
-pub(crate) async fn a_number_that_is_given_again_proves_nothing() {
+pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     let mut server = crate::listed::server_with_role().await;
     server.save();
     server.restart().await;
@@ -454,7 +454,7 @@ pub(crate) async fn a_number_that_is_given_again_proves_nothing() {
 }
 
 /// A missing transaction is retried after each survey; an operator may settle it concurrently.
-pub(crate) async fn what_is_settled_during_another_try_stays_settled() {
+pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.sweep = Duration::from_millis(50);

@@ -193,7 +193,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
 
 /// It has no row, and the server waits for a standby when it or the participant ends: the response
 /// to the commit is lost.
-pub(crate) async fn what_the_first_release_has_prepared_outlasts_every_restart() {
+pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_restart() {
     for ends in ["server", "participant"] {
         let mut server = Server::with_table().await;
         let name = format!("{:032x}:1:1:1", 7);
@@ -268,7 +268,7 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
 }
 
 /// An operator has finished prepared transactions in the database, contrary to their outcome.
-pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
+pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settled() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found().await;
@@ -314,7 +314,7 @@ pub(crate) async fn what_was_ended_by_hand_is_listed_until_it_is_settled() {
 
 /// The participant's log has the yes vote alone, and its coordinator sends the abort after the restart, when it has asked
 /// for an older transaction again.
-pub(crate) async fn what_was_committed_while_the_participant_was_down_is_listed() {
+pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found().await;
@@ -346,7 +346,7 @@ pub(crate) async fn what_was_committed_while_the_participant_was_down_is_listed(
 
 /// The participant was killed between the preparation and its vote. Its log does not know the transaction, and its coordinator,
 /// which presumes aborts, does not send that one again.
-pub(crate) async fn what_was_committed_before_its_vote_is_listed() {
+pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found().await;
@@ -378,7 +378,7 @@ pub(crate) async fn what_was_committed_before_its_vote_is_listed() {
             }
         }
     });
-    told.await.expect("the protocol is asked what became of it");
+    told.await.expect("the protocol is asked for its outcome");
     participant.resource.tell(abort(3));
     // If its log were an older copy, the commit would be right.
     let listed = [(t(3), Discrepancy::Unknown)];
@@ -395,7 +395,7 @@ pub(crate) async fn what_was_committed_before_its_vote_is_listed() {
 }
 
 /// Names without a participant, as the first release gave them.
-pub(crate) async fn what_the_first_release_has_prepared_is_finished() {
+pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     let server = Server::with_table().await;
     for sequence in [1, 2] {
         let name = format!("{:032x}:1:1:{sequence}", 7);
@@ -432,7 +432,7 @@ pub(crate) async fn what_the_first_release_has_prepared_is_finished() {
 
 /// Its log has a yes without an outcome, and the database nothing prepared. It has committed that, and was killed before its
 /// log said so; or the work had only read.
-pub(crate) async fn what_the_first_release_left_in_doubt_is_not_asked_for_again() {
+pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_asked_for_again() {
     let server = Server::with_table().await;
     let recovered = |sequence| {
         let (transaction, redo) = (t(sequence), Bytes::new());

@@ -142,7 +142,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
 }
 
 /// A standby lists no prepared transactions, so `start_as` cannot reject the start.
-pub(crate) async fn a_promoted_standby_holds_what_start_has_prepared() {
+pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_start() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
     participant.found().await;
@@ -174,7 +174,7 @@ pub(crate) async fn a_promoted_standby_holds_what_start_has_prepared() {
 
 /// The connection of a lost participant looks alive for a while, so `start_as` cannot reject the
 /// start. Transactions that another participant prepares later belong to that one.
-pub(crate) async fn a_node_waits_for_what_start_has_prepared() {
+pub(crate) async fn a_node_waits_for_the_transactions_prepared_under_start() {
     let server = Server::with_table().await;
     let mut one = Participant::start(server.config()).await;
     one.found().await;

@@ -69,7 +69,7 @@ pub(crate) async fn slow_work_is_committed() {
 }
 
 /// The node may wait for its database indefinitely, so it must report the problem.
-pub(crate) async fn a_node_says_what_its_database_rejects() {
+pub(crate) async fn a_node_reports_the_error_of_its_database() {
     let bank = bank().await;
     // Then the directory is complete.
     pay(&bank, "rent").await.unwrap();

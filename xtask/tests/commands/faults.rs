@@ -129,7 +129,7 @@ fn an_unexpected_node_exit_aborts_the_run() {
     eventually("the first fault begins", is_stopped);
     let (pid, _) = node(3)[0];
     kill_process(pid, Signal::KILL).expect("it runs");
-    let output = running.wait_with_output().expect("it ends");
+    let output = running.wait_with_output().expect("it exits");
     assert_eq!(output.status.code(), Some(1));
     let said = text(&output.stderr);
     assert!(said.contains("node 3 was ended by signal 9"), "{said}");
@@ -149,7 +149,7 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
         .spawn();
     let running = std::cell::RefCell::new(running.expect("it can be run"));
     let status = || running.borrow_mut().try_wait().expect("it is ours");
-    eventually("the command ends", || status().is_some());
+    eventually("the command exits", || status().is_some());
     let said = fs::read_to_string(said).expect("it is text");
     assert_eq!(status().and_then(|status| status.code()), Some(0), "{said}");
     let report = fs::read(directory.path().join("report.json")).expect("it was written");
@@ -186,7 +186,7 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
     kill_process(pid, Signal::INT).expect("it runs");
     let running = std::cell::RefCell::new(running);
     let status = || running.borrow_mut().try_wait().expect("it is ours");
-    eventually("the command ends", || status().is_some());
+    eventually("the command exits", || status().is_some());
     assert_eq!(status().and_then(|status| status.code()), Some(130));
     let left = processes(far);
     for (pid, _) in &left {

@@ -354,7 +354,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     let nodes = format!("target/cluster/raft-{}-0", running.id());
     super::eventually("nodes start", || directory.path().join(&nodes).exists());
     fs::write(&commit, "later").expect("the test directory is writable");
-    assert!(running.wait().expect("it ends").success());
+    assert!(running.wait().expect("it exits").success());
     let found = environment("new");
     assert_eq!(found["git"], "measured", "{found}");
     assert_ne!(found["rustc"], "rustc 0.0.0", "{found}");
@@ -403,7 +403,7 @@ fn an_early_interruption_leaves_no_directory() {
     let cluster = cluster.join(format!("raft-{}-0", running.id()));
     super::eventually("its directory is there", || cluster.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
-    let status = running.wait().expect("it ends");
+    let status = running.wait().expect("it exits");
     assert_eq!(status.code(), Some(130), "{status}");
     assert!(!cluster.exists(), "the directory with keys is left");
     assert!(!out.exists(), "an empty report directory is left");
@@ -429,7 +429,7 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
         .expect("it can be run");
     super::eventually("a run has ended", || unfinished.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
-    let output = running.wait_with_output().expect("it ends");
+    let output = running.wait_with_output().expect("it exits");
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(130), "{said}");
     let earlier = fs::read_to_string(&report).expect("it is there");
@@ -543,7 +543,7 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
     };
     super::eventually("seven nodes start", started);
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
-    assert_eq!(running.wait().expect("it ends").code(), Some(130));
+    assert_eq!(running.wait().expect("it exits").code(), Some(130));
     let left: Vec<_> = fs::read_dir(&far).expect("it was made").collect();
     assert!(left.is_empty(), "{left:?}");
     assert!(nodes_of(running.id()).is_empty());

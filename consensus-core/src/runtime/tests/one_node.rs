@@ -234,7 +234,7 @@ async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
     assert_eq!(
         bench.sent.take().len(),
         1,
-        "the answer that waited for the disk"
+        "the response that waited for the disk"
     );
     tokio::time::advance(Duration::from_millis(50)).await;
     settle().await;
@@ -270,7 +270,7 @@ async fn calls_of_several_clients_wait_for_each_other_and_those_of_one_alone_do_
     assert_eq!(bench.disk.batches(), 3);
     bench.node.set_commit_delay(Duration::ZERO);
     settle().await;
-    assert_eq!(bench.disk.batches(), 4, "nobody waits any more");
+    assert_eq!(bench.disk.batches(), 4, "no caller is waiting");
     call(1).await;
     assert_eq!((bench.disk.batches(), bench.disk.taken()), (5, 7));
 }
@@ -301,7 +301,11 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_leaves() {
     receive(bench.node.inbox(), Message::Store { number: 7 }).await;
     let open = call(&bench.node, "open");
     settle().await;
-    assert_eq!(bench.sent.take().len(), 2, "what needs no disk has left");
+    assert_eq!(
+        bench.sent.take().len(),
+        2,
+        "messages that need no sync were sent"
+    );
     let failure = DiskFailure::Broken {
         operation: "fdatasync",
         file: "segment".into(),

@@ -353,7 +353,7 @@ mod tests {
         let make = || newcomer.make(&authority, &config(), &directory, &host, "");
 
         symlink("disk/data-4", &newcomer.data).expect("nothing is there");
-        make().expect_err("the folder behind the link is not there");
+        make().expect_err("the link's target does not exist");
         fs::remove_file(&newcomer.data).expect("the link is kept");
 
         make().expect("nothing is in its way");

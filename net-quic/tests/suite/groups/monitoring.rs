@@ -145,7 +145,7 @@ async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() 
         replica.shutdown().await.unwrap();
     }
     let has_ended = || std::net::TcpStream::connect(address).is_err();
-    until("the host has ended", has_ended).await;
+    until("the host has stopped", has_ended).await;
     alone.host().await.shutdown().await;
 }
 
@@ -162,6 +162,6 @@ async fn an_initial_member_removed_from_all_groups_is_not_a_lost_peer() {
         let line = format!("\nconsensus_peer_connected{{peer=\"{peer}\"}}");
         hosts.hosts[&1].metrics().contains(&line)
     };
-    until("node 3 is missed no more", || !shows(3)).await;
+    until("node 3 no longer counts as lost", || !shows(3)).await;
     assert!(shows(2));
 }

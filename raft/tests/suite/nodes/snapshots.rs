@@ -45,10 +45,7 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     .await;
 
     let mut three = group.start(3, &slots[2]).await.unwrap();
-    until("node 3 has what the others have", || {
-        same(&slots[0], &slots[2])
-    })
-    .await;
+    until("node 3 has caught up", || same(&slots[0], &slots[2])).await;
     assert!(three.snapshots().received > 0, "{:?}", three.snapshots());
     until("a sender has heard that all of it arrived", || {
         one.snapshots().sent + two.snapshots().sent > 0
@@ -58,12 +55,15 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     // Stop another node, so that every write needs node 3.
     one.shutdown().await.unwrap();
     write(&mut session, 24).await;
-    until("node 3 applies what follows", || same(&slots[1], &slots[2])).await;
+    until("node 3 applies the later entries", || {
+        same(&slots[1], &slots[2])
+    })
+    .await;
 
     three.shutdown().await.unwrap();
     let again = Slots::default();
     three = group.start(3, &again).await.unwrap();
-    until("node 3 restores what it was sent", || {
+    until("node 3 restores the received snapshot", || {
         same(&again, &slots[1])
     })
     .await;
@@ -149,11 +149,12 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
             now.received > 0
         })
         .await;
-        until("node 3 has what the others have", || {
-            same(&slots[0], &slots[2])
-        })
-        .await;
-        assert_eq!(one.progress().leadership.epoch, term, "nobody was elected");
+        until("node 3 has caught up", || same(&slots[0], &slots[2])).await;
+        assert_eq!(
+            one.progress().leadership.epoch,
+            term,
+            "there was no election"
+        );
     });
 }
 

@@ -120,7 +120,7 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     drop(nodes);
     let ended = async { while told.next().await.is_some() {} };
     let ended = tokio::time::timeout(TIMEOUT, ended).await;
-    assert!(ended.is_ok(), "listeners hear of the end");
+    assert!(ended.is_ok(), "subscribers are notified of the shutdown");
 }
 
 /// The status must never wait for an fsync.
@@ -145,7 +145,7 @@ async fn a_node_whose_disk_hangs_reports_it() {
         session.call(vec![number; 100]).await.unwrap();
     }
     let client = group.dir.client().unwrap();
-    until("the status shows what waits", || {
+    until("the status shows the pending writes", || {
         let status = three.status();
         status.last > status.durable
     })
@@ -163,14 +163,14 @@ async fn a_node_whose_disk_hangs_reports_it() {
         assert!(text.contains(word), "{word} is not in {text}");
     }
     disk.hang(false);
-    until("it goes on", || {
+    until("it continues", || {
         let status = three.status();
         status.last == status.durable
     })
     .await;
 
     let mut leader = None;
-    until("somebody leads", || {
+    until("a node leads", || {
         let mut views = [&one, &two, &three]
             .into_iter()
             .filter_map(|node| node.status().log);
@@ -219,7 +219,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     }
     assert!(!leads(hung), "it does not want it back");
     disks[hung].hang(false);
-    until("it has what the others have", || {
+    until("it has caught up", || {
         let state = |place: usize| slots[place].0.lock().unwrap().clone();
         state(hung) == state((hung + 1) % 3)
     })

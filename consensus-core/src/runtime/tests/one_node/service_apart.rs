@@ -36,7 +36,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
     receive(bench.node.inbox(), Message::Stored { number }).await;
     settle().await;
     let before = bench.node.counts();
-    assert_eq!(before.events_waiting, 1, "the answer to the first call");
+    assert_eq!(before.events_waiting, 1, "the response to the first call");
     receive(bench.node.inbox(), Message::Store { number: 8 }).await;
     receive(bench.node.inbox(), Message::Stored { number: 8 }).await;
     settle().await;
@@ -46,7 +46,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
     drop(closed);
     assert_eq!(blocked.await, Answer::Done(body("block")));
     assert_eq!(reply.await, Answer::Done(body("a")));
-    until("the log goes on", || bench.disk.taken() > last).await;
+    until("the log makes progress", || bench.disk.taken() > last).await;
 }
 
 /// Otherwise a leader that needs this node would get no response until the whole batch is applied.
@@ -79,7 +79,7 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
     }
     settle().await;
     receive(bench.node.inbox(), Message::Store { number: 8 }).await;
-    until("the log goes on", || bench.disk.taken() > last).await;
+    until("the log makes progress", || bench.disk.taken() > last).await;
     drop(closed);
     assert_eq!(first.await, Answer::Done(body("a")));
     assert_eq!(second.await, Answer::Done(body("wait")));
@@ -156,7 +156,7 @@ async fn one_of_many_services_hangs_and_another_responds() {
     let blocked = call(&hanging, "block");
     for _ in 0..100 {
         let reply = tokio::spawn(call(&healthy, "busy"));
-        until("it answers", || reply.is_finished()).await;
+        until("it responds", || reply.is_finished()).await;
         assert_eq!(reply.await.expect("no panic"), busy);
     }
     drop(closed);
