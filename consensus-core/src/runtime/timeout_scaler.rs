@@ -123,7 +123,7 @@ impl core::fmt::Display for TooShort {
 pub(super) struct TimeoutScaler {
     /// `None` if the protocol's timeouts must not be adjusted.
     pace: Option<ConfiguredTimeouts>,
-    founders: Members,
+    initial_members: Members,
     group: watch::Receiver<Option<Arc<Group>>>,
     /// `None` if the group is the only one on its node, or is not a replicated log.
     pub(super) among: Option<AwakeRegistration>,
@@ -146,12 +146,12 @@ pub(super) struct TimeoutScaler {
 impl TimeoutScaler {
     pub(super) const fn new(
         pace: Option<ConfiguredTimeouts>,
-        founders: Members,
+        initial_members: Members,
         group: watch::Receiver<Option<Arc<Group>>>,
     ) -> Self {
         Self {
             pace,
-            founders,
+            initial_members,
             group,
             among: None,
             paths: Vec::new(),
@@ -261,7 +261,7 @@ impl TimeoutScaler {
         let group = self.group.borrow();
         let votes = |peer| match &*group {
             Some(group) => group.is_voter(peer),
-            None => self.founders.contains(peer),
+            None => self.initial_members.contains(peer),
         };
         let voters = self.paths.iter().filter(|path| votes(path.peer));
         voters.max_by_key(|path| path.round_trip())
@@ -312,9 +312,9 @@ mod tests {
     const NEAR: (NodeId, Duration) = (NodeId(2), ms(1));
 
     fn stretch(timeouts: Timeouts) -> TimeoutScaler {
-        let founders = Members::new([1, 2, 3].map(NodeId)).expect("three members");
+        let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("three members");
         let pace = ConfiguredTimeouts::new(timeouts, watch::channel(timeouts).1);
-        TimeoutScaler::new(Some(pace), founders, watch::channel(None).1)
+        TimeoutScaler::new(Some(pace), initial_members, watch::channel(None).1)
     }
 
     /// Samples a round trip of `far` to node 3 for `span`, at a node's usual interval. Returns the

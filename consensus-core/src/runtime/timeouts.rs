@@ -61,7 +61,7 @@ pub enum Leases {
 #[derive(Debug)]
 pub(super) struct TimeoutUpdater {
     node: NodeId,
-    founders: Members,
+    initial_members: Members,
     wanted: Option<watch::Sender<Timeouts>>,
 }
 
@@ -70,7 +70,7 @@ impl TimeoutUpdater {
     /// unless the protocol's timeouts must not be adjusted.
     pub(super) fn new<A: Algorithm>(
         options: &A::Options,
-        founders: Members,
+        initial_members: Members,
         node: NodeId,
     ) -> (Self, Option<ConfiguredTimeouts>) {
         let timeouts = A::timeouts(options);
@@ -83,7 +83,7 @@ impl TimeoutUpdater {
         let may_change = A::CONTRACT == Contract::ReplicatedLog;
         let timeout_updater = Self {
             node,
-            founders,
+            initial_members,
             wanted: sender.filter(|_| may_change),
         };
         (timeout_updater, pace)
@@ -94,7 +94,7 @@ impl TimeoutUpdater {
         options: &A::Options,
         leases: Leases,
     ) -> Result<(), TimeoutsError> {
-        A::config(options, &self.founders, self.node).map_err(TimeoutsError::Config)?;
+        A::config(options, &self.initial_members, self.node).map_err(TimeoutsError::Config)?;
         let (Some(sender), Some(wanted)) = (&self.wanted, A::timeouts(options)) else {
             return Err(TimeoutsError::Fixed(A::NAME));
         };

@@ -128,8 +128,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             if group.contains(node) {
                 // Omit a readmitted machine from its own initial members, or its blank replica
                 // would campaign.
-                let founders = Members::new(group.iter().filter(|it| members.contains(*it)));
-                let group = founders.map_err(|_| {
+                let initial_members = Members::new(group.iter().filter(|it| members.contains(*it)));
+                let group = initial_members.map_err(|_| {
                     format!("machine {node} had the only replica of shard {shard}: restore its data directory")
                 })?;
                 let host = HostConfig {

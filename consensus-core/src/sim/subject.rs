@@ -127,7 +127,8 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
     ) -> Result<Box<dyn AnyWorld + 'a>, String> {
         let (count, options) = (plan.members.count(), self.options.clone());
         let nodes = (plan.seed, plan.members);
-        let mut world = World::founded_by(plan.initial_members, nodes, options, plan.config)?;
+        let mut world =
+            World::with_initial_members(plan.initial_members, nodes, options, plan.config)?;
         world.env.shares_machines = plan.group.is_some();
         world.plant = self.plant;
         if let Some(prepare) = self.prepare {

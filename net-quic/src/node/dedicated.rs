@@ -26,7 +26,7 @@ impl DedicatedHost {
         let request = ReplicaRequest {
             node: settings.node,
             group: GROUP,
-            founders: settings.members.keys().copied().collect(),
+            initial_members: settings.members.keys().copied().collect(),
             arrival: settings.joins.into(),
             runtime: settings.runtime,
         };

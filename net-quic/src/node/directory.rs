@@ -250,7 +250,7 @@ pub(super) fn is_tombstone(founding: &Founding) -> bool {
 }
 
 /// The initial members of a group, if its file lists them.
-pub(super) fn founders(founding: &Founding) -> Option<Vec<NodeId>> {
+pub(super) fn initial_members(founding: &Founding) -> Option<Vec<NodeId>> {
     match &founding.founders {
         Founders::Nodes(nodes) => Some(nodes.iter().copied().collect()),
         Founders::Unknown | Founders::InLog => None,

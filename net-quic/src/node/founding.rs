@@ -32,7 +32,7 @@ use std::{
 #[derive(Clone, Debug)]
 pub(super) struct ExpectedBootstrap {
     pub(super) protocol: &'static str,
-    pub(super) founders: Members,
+    pub(super) initial_members: Members,
 }
 
 /// The `founding` file of one directory, as it is on disk.
@@ -59,7 +59,7 @@ pub(super) struct DiskState<'a> {
     pub(super) others: BTreeMap<NodeId, DiskId>,
 }
 
-/// [`founders`], instantiated for the protocol that is being started.
+/// [`initial_members`], instantiated for the protocol that is being started.
 pub(super) type InitialMembersOf<'a> =
     &'a dyn Fn(&ExpectedBootstrap, &DiskState<'_>) -> Option<Founders>;
 
@@ -79,7 +79,7 @@ impl BootstrapFile {
             &directory.dir,
             &founding,
             expected.protocol,
-            &expected.founders,
+            &expected.initial_members,
         );
         // A node that has met no peer and written no record has promised nothing, so a mistake in
         // its member list may still be corrected. `validate_start` decides that once the log is
@@ -159,7 +159,7 @@ impl BootstrapFile {
     pub(super) fn validate_start(
         &mut self,
         expected: &ExpectedBootstrap,
-        founders: InitialMembersOf<'_>,
+        initial_members: InitialMembersOf<'_>,
         found: &DiskState<'_>,
     ) -> Result<Option<Founding>, StartError> {
         let mut founding = self.founding.clone();
@@ -184,21 +184,24 @@ impl BootstrapFile {
         }
         if founding.founders == Founders::Unknown {
             // Recovery will report the problem with the records immediately after this.
-            let Some(founders) = founders(expected, found) else {
+            let Some(initial_members) = initial_members(expected, found) else {
                 return Ok(None);
             };
             if !found.records.is_empty() {
-                let founders = match &founders {
+                let initial_members = match &initial_members {
                     Founders::InLog => "with the membership in its log".to_owned(),
-                    _ => format!("with initial members {}", list(expected.founders.iter())),
+                    _ => format!(
+                        "with initial members {}",
+                        list(expected.initial_members.iter())
+                    ),
                 };
                 tracing::warn!(
                     "{} was written by an earlier release, which did not record the initial \
-                     members: continuing {founders}",
+                     members: continuing {initial_members}",
                     self.dir.display()
                 );
             }
-            founding.founders = founders;
+            founding.founders = initial_members;
         }
         founding.protocol = Some(expected.protocol.to_owned());
         Ok(Some(founding))
@@ -220,7 +223,7 @@ impl BootstrapFile {
         let mut founding = self.founding.clone();
         for (node, disk) in disks {
             let is_initial_member = match &founding.founders {
-                Founders::Nodes(founders) => founders.contains(node),
+                Founders::Nodes(initial_members) => initial_members.contains(node),
                 // Nodes that were added later say so in their hello and are not reported here. A
                 // readmitted node that is still blank may be, but the log lists its disk.
                 Founders::InLog => true,
@@ -257,29 +260,30 @@ fn contradiction(
             started: started.to_owned(),
         });
     }
-    let Founders::Nodes(founders) = &founding.founders else {
+    let Founders::Nodes(initial_members) = &founding.founders else {
         return None;
     };
-    let are_same = founders.iter().copied().eq(named.iter()) || NodeBug::OtherMembers.is_planted();
+    let are_same =
+        initial_members.iter().copied().eq(named.iter()) || NodeBug::OtherMembers.is_planted();
     (!are_same).then(|| StartError::OtherFounders {
         dir: dir.to_owned(),
-        founders: list(founders.iter().copied()),
+        founders: list(initial_members.iter().copied()),
         started: list(named.iter()),
     })
 }
 
 /// Determines the initial members for a directory that does not record them yet. Returns `None` if
 /// protocol `A` cannot recover the records.
-pub(super) fn founders<A: Runnable>(
+pub(super) fn initial_members<A: Runnable>(
     expected: &ExpectedBootstrap,
     options: &A::Options,
     found: &DiskState<'_>,
 ) -> Option<Founders> {
-    let nodes = Founders::Nodes(expected.founders.iter().collect());
+    let nodes = Founders::Nodes(expected.initial_members.iter().collect());
     if found.records.is_empty() {
         return Some(nodes);
     }
-    let config = A::config(options, &expected.founders, found.node).ok()?;
+    let config = A::config(options, &expected.initial_members, found.node).ok()?;
     let log_memory = consensus_core::log::Eviction::BYTES_DEFAULT;
     let recovered =
         consensus_core::runtime::recover::<A>(config, found.boot, found.records, log_memory);
@@ -288,13 +292,13 @@ pub(super) fn founders<A: Runnable>(
 }
 
 /// Checks that a data directory belongs to a node of `protocol` in a group whose initial members
-/// are `founders`, as far as the directory records that. Changes nothing.
+/// are `initial_members`, as far as the directory records that. Changes nothing.
 ///
 /// # Errors
 /// The error that a start would return for the mismatch.
-pub fn check(dir: &Path, protocol: &str, founders: &Members) -> Result<(), StartError> {
+pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<(), StartError> {
     let founding = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
-    contradiction(dir, &founding, protocol, founders).map_or(Ok(()), Err)
+    contradiction(dir, &founding, protocol, initial_members).map_or(Ok(()), Err)
 }
 
 /// Records the disk IDs of the initial members, as returned by [`init`](super::init), in a

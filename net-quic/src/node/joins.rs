@@ -28,7 +28,7 @@ pub enum Joins {
 /// How a replica became a member: [`Joins`], and the cases that only a shared host has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Arrival {
-    Founder,
+    InitialMember,
     /// The group has never had a node with this ID.
     NewNode,
     /// The replica may replace an earlier one of this node, whose promises it does not have.
@@ -41,7 +41,7 @@ pub(super) enum Arrival {
 impl From<Joins> for Arrival {
     fn from(joins: Joins) -> Self {
         match joins {
-            Joins::Founds => Self::Founder,
+            Joins::Founds => Self::InitialMember,
             Joins::New => Self::NewNode,
             Joins::Again(entry) => Self::Replacement {
                 // A removal precedes the entry, so an index of 1 or less means that it is unknown.
@@ -55,7 +55,7 @@ impl Arrival {
     /// Which membership entries mean a replica with the identity `disk`.
     pub(super) fn own_disk(self, disk: DiskId) -> OwnDisk {
         match self {
-            Self::Founder => OwnDisk::initial(disk),
+            Self::InitialMember => OwnDisk::initial(disk),
             Self::NewNode => OwnDisk::new_node(disk),
             Self::Replacement { unnamed_from } => {
                 let disk = OwnDisk::replacement(disk);

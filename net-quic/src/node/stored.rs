@@ -68,12 +68,12 @@ pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
 pub fn check_stored<A: Runnable>(
     log: &Inspection,
     groups: impl IntoIterator<Item = GroupId>,
-    founders: &Members,
+    initial_members: &Members,
     options: &A::Options,
 ) -> Result<(), StartError> {
     let expected = ExpectedBootstrap {
         protocol: A::NAME,
-        founders: founders.clone(),
+        initial_members: initial_members.clone(),
     };
     let written: Vec<_> = logged(log).collect();
     for group in groups {
@@ -84,26 +84,27 @@ pub fn check_stored<A: Runnable>(
         contradiction.map_or(Ok(()), Err)?;
         // Only a single-group node can have shards, and only its records show their number.
         if group == GROUP {
-            recover::<A>(log, founders, options)?;
+            recover::<A>(log, initial_members, options)?;
         }
     }
     Ok(())
 }
 
 /// The voters and learners of `group` according to the newest membership in a node's log, or
-/// `founders` if the log has none. `None` if the log cannot be read or `A` keeps no replicated log.
+/// `initial_members` if the log has none. `None` if the log cannot be read or `A` keeps no
+/// replicated log.
 #[must_use]
 pub fn stored_members<A: Runnable>(
     log: &Inspection,
     group: GroupId,
-    founders: &Members,
+    initial_members: &Members,
     options: &A::Options,
 ) -> Option<Vec<NodeId>> {
-    let history = history::<A>(log, group, founders, options).ok()??;
+    let history = history::<A>(log, group, initial_members, options).ok()??;
     let appended = history.runs.iter().flat_map(Run::memberships).last();
     let in_snapshot = || Some(history.snapshot.as_ref()?.newest().1.clone());
     let Some(newest) = appended.map(|(_, members)| members).or_else(in_snapshot) else {
-        return Some(founders.iter().collect());
+        return Some(initial_members.iter().collect());
     };
     let members = [newest.voters, newest.outgoing, newest.learners].concat();
     Some(members.iter().map(|member| member.node).collect())
@@ -113,11 +114,11 @@ pub fn stored_members<A: Runnable>(
 fn history<A: Runnable>(
     log: &Inspection,
     group: GroupId,
-    founders: &Members,
+    initial_members: &Members,
     options: &A::Options,
 ) -> Result<Option<History>, StartError> {
     // Invalid options and a damaged log are reported by their own checks.
-    let Ok(config) = A::config(options, founders, log.node) else {
+    let Ok(config) = A::config(options, initial_members, log.node) else {
         return Ok(None);
     };
     let Ok(records) = wal::read_group(&RealFileSystem, &log.dir, group, Lsn::ZERO) else {
@@ -136,10 +137,10 @@ fn history<A: Runnable>(
 
 fn recover<A: Runnable>(
     log: &Inspection,
-    founders: &Members,
+    initial_members: &Members,
     options: &A::Options,
 ) -> Result<(), StartError> {
-    let history = history::<A>(log, GROUP, founders, options)?;
+    let history = history::<A>(log, GROUP, initial_members, options)?;
     // The log has only the entries after the snapshot.
     if let Some(manifest) = history.and_then(|history| history.snapshot) {
         let dir = log.dir.join(SNAPSHOTS);

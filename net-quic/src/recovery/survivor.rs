@@ -122,12 +122,13 @@ impl Survivor {
         let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
         let records = records.map_err(|error| invalid_records(error.to_string()))?;
         // The initial members affect only the old group's membership, which is not carried over.
-        let founders = match founding.founders {
+        let initial_members = match founding.founders {
             Founders::Nodes(nodes) => Members::new(nodes),
             Founders::Unknown | Founders::InLog => Members::new([node]),
         };
-        let founders = founders.map_err(|error| invalid_records(error.to_string()))?;
-        let config = A::config(&A::Options::default(), &founders, node);
+        let initial_members =
+            initial_members.map_err(|error| invalid_records(error.to_string()))?;
+        let config = A::config(&A::Options::default(), &initial_members, node);
         let replica = A::recover(config.map_err(invalid_records)?, Boot(0), records);
         let replica = replica.map_err(|error| invalid_records(error.to_string()))?;
         let history = replica.history().ok_or(RecoveryError::NoLog(A::NAME))?;

@@ -111,13 +111,13 @@ impl Violation {
 
 impl Run {
     /// Properties that were never checked, because no run reached a state in which they are.
-    pub(crate) fn never_judged(&self) -> Vec<&str> {
+    pub(crate) fn never_checked(&self) -> Vec<&str> {
         let idle = self.checks.iter().filter(|(_, times)| **times == 0);
         idle.map(|(property, _)| property.as_str()).collect()
     }
 
     /// Kinds of fault that were asked for and never took effect.
-    pub(crate) fn never_struck(&self) -> Vec<&str> {
+    pub(crate) fn never_injected(&self) -> Vec<&str> {
         let idle = self.faults.iter().filter(|(_, times)| **times == 0);
         idle.map(|(kind, _)| kind.as_str()).collect()
     }
@@ -152,11 +152,11 @@ impl Run {
                 many => format!("{many} violations"),
             }
         );
-        let idle = self.never_judged();
+        let idle = self.never_checked();
         if !idle.is_empty() {
             summary.push_str(&format!("; never checked: {}", idle.join(", ")));
         }
-        let idle = self.never_struck();
+        let idle = self.never_injected();
         if !idle.is_empty() {
             summary.push_str(&format!("; never injected: {}", idle.join(", ")));
         }
@@ -189,9 +189,9 @@ impl fmt::Display for Run {
             )?;
         }
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
-        let mut struck = self.faults.clone();
-        struck.retain(|_, times| *times > 0);
-        writeln!(f, "  faults injected  {}", counts(&struck))?;
+        let mut injected = self.faults.clone();
+        injected.retain(|_, times| *times > 0);
+        writeln!(f, "  faults injected  {}", counts(&injected))?;
         writeln!(f, "  properties checked  {}", counts(&self.checks))?;
         if !self.operator.is_empty() {
             writeln!(f, "  operator  {}", counts(&self.operator))?;

@@ -98,7 +98,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             crate::output::eshowln!("nothing is shown about {}: {why}", run.algorithm);
             status = FAILED;
         } else if run.is_without_faults() {
-            let (name, kinds) = (&run.algorithm, run.never_struck().join(", "));
+            let (name, kinds) = (&run.algorithm, run.never_injected().join(", "));
             crate::output::eshowln!(
                 "nothing is shown about {name} under {kinds}: no such fault was injected"
             );

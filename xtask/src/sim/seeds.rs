@@ -224,17 +224,17 @@ mod tests {
 
     #[test]
     fn faults_that_were_requested_and_never_injected_are_named() {
-        let run = |struck: &[FaultKind]| {
+        let run = |injected: &[FaultKind]| {
             let mut tally = Tally::default();
             tally.ask_for(&[FaultKind::Kill, FaultKind::Wipe]);
             tally.add(Outcome {
-                faults: struck.iter().map(|kind| (*kind, 3)).collect(),
+                faults: injected.iter().map(|kind| (*kind, 3)).collect(),
                 ..Outcome::default()
             });
             tally.finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new())
         };
         let some = run(&[FaultKind::Kill]);
-        assert_eq!(some.never_struck(), ["wipe"]);
+        assert_eq!(some.never_injected(), ["wipe"]);
         assert!(some.summary().contains("never injected: wipe"));
         assert!(some.to_string().contains("faults injected  kill 3\n"));
         assert!(!some.is_without_faults() && run(&[]).is_without_faults());

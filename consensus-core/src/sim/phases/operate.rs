@@ -170,13 +170,13 @@ impl Phases<'_> {
             return Ok(());
         };
         let mut nodes: Vec<NodeId> = self.world.members.iter().collect();
-        while nodes.len() > self.world.founders.count() {
+        while nodes.len() > self.world.initial_members.count() {
             nodes.remove(operator.chance.below(nodes.len() as u64) as usize);
         }
-        let founders = Members::new(nodes).expect("as many as the initial members");
+        let initial_members = Members::new(nodes).expect("as many as the initial members");
         operator.restored();
         self.world.refuses_calls = false;
-        self.world.restore(backup, founders)
+        self.world.restore(backup, initial_members)
     }
 
     pub(in crate::sim) fn can_spare(&self, place: usize) -> bool {

@@ -67,8 +67,7 @@ pub(crate) struct Environment {
     /// [`Algorithm::HAS_ROSTERS`](crate::Algorithm::HAS_ROSTERS).
     pub(crate) has_rosters: bool,
     pub(crate) members: Members,
-    /// The initial members.
-    pub(crate) founders: Members,
+    pub(crate) initial_members: Members,
     pub(crate) settings: WorldConfig,
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
@@ -133,7 +132,7 @@ impl Environment {
     /// A cluster whose nodes are all down.
     pub(super) fn new(
         (contract, has_rosters): (Contract, bool),
-        founders: &Members,
+        initial_members: &Members,
         (seed, members): (u64, Members),
         settings: WorldConfig,
     ) -> Self {
@@ -148,7 +147,7 @@ impl Environment {
             nodes: members.iter().map(Node::new).collect(),
             by_node: vec![Counts::default(); members.count()],
             members,
-            founders: founders.clone(),
+            initial_members: initial_members.clone(),
             settings,
             network,
             now: 0,

@@ -201,20 +201,20 @@ impl<A: Algorithm> World<A> {
         options: A::Options,
         settings: WorldConfig,
     ) -> Result<Self, String> {
-        let founders = members.clone();
-        Self::founded_by(&founders, (seed, members), options, settings)
+        let initial_members = members.clone();
+        Self::with_initial_members(&initial_members, (seed, members), options, settings)
     }
 
-    /// A cluster whose initial members are only `founders`.
-    pub(crate) fn founded_by(
-        founders: &Members,
+    /// A cluster that only `initial_members` bootstrap.
+    pub(crate) fn with_initial_members(
+        initial_members: &Members,
         (seed, members): (u64, Members),
         options: A::Options,
         settings: WorldConfig,
     ) -> Result<Self, String> {
         let config = members
             .iter()
-            .map(|node| A::config(&options, founders, node))
+            .map(|node| A::config(&options, initial_members, node))
             .collect::<Result<Vec<_>, _>>()?;
         let count = members.count();
         let algorithm = (A::CONTRACT, A::HAS_ROSTERS);
@@ -222,7 +222,7 @@ impl<A: Algorithm> World<A> {
         processes.resize_with(count, || None);
         records.resize_with(count, Records::new);
         Ok(Self {
-            env: Environment::new(algorithm, founders, (seed, members), settings),
+            env: Environment::new(algorithm, initial_members, (seed, members), settings),
             invariants: A::Invariants::new(&config[0]),
             options,
             node_options: Vec::new(),
@@ -243,19 +243,19 @@ impl<A: Algorithm> World<A> {
         self.node_options.get(place).unwrap_or(&self.options)
     }
 
-    /// Configures a node for its next start, as one of the initial members `founders`.
-    fn configure(&mut self, place: usize, founders: &Members) -> Result<(), String> {
+    /// Configures a node for its next start, as one of `initial_members`.
+    fn configure(&mut self, place: usize, initial_members: &Members) -> Result<(), String> {
         let node = self.env.nodes[place].id;
-        self.config[place] = A::config(self.options_of(place), founders, node)?;
+        self.config[place] = A::config(self.options_of(place), initial_members, node)?;
         Ok(())
     }
 
     /// Gives each node its own options, before any node has started.
     pub(crate) fn set_node_options(&mut self, options: Vec<A::Options>) -> Result<(), String> {
         self.node_options = options;
-        let founders = self.env.founders.clone();
+        let initial_members = self.env.initial_members.clone();
         for place in 0..self.config.len() {
-            self.configure(place, &founders)?;
+            self.configure(place, &initial_members)?;
         }
         self.invariants = A::Invariants::new(&self.config[0]);
         Ok(())

@@ -52,7 +52,8 @@ impl dyn AnyWorld + '_ {
     ) -> Result<(), Violation> {
         let node = self.nodes[place].id;
         let contacts = contacts.iter().copied().filter(|other| *other != node);
-        let others = Members::new(self.founders.others(node)).or_else(|_| Members::new(contacts));
+        let others =
+            Members::new(self.initial_members.others(node)).or_else(|_| Members::new(contacts));
         let others = others.map_err(|error| cannot_start(format!("{error}")))?;
         self.configure(place, &others).map_err(cannot_start)?;
         let starts = self.erase(place);
@@ -108,9 +109,13 @@ impl dyn AnyWorld + '_ {
         files.find(|file| file.manifest.index == self.applied && self.applied > Index::ZERO)
     }
 
-    /// Replaces the group by a new one that `founders` bootstrap from `backup`.
-    pub(crate) fn restore(&mut self, mut backup: File, founders: Members) -> Result<(), Violation> {
-        let voters = founders.iter().map(|node| Member {
+    /// Replaces the group by a new one that `initial_members` bootstrap from `backup`.
+    pub(crate) fn restore(
+        &mut self,
+        mut backup: File,
+        initial_members: Members,
+    ) -> Result<(), Violation> {
+        let voters = initial_members.iter().map(|node| Member {
             node,
             disk: DiskId::default(),
             context: Bytes::new(),
@@ -127,29 +132,34 @@ impl dyn AnyWorld + '_ {
         let index = backup.manifest.index;
         self.note(None, || {
             What::Note(format!(
-                "{founders:?} are restored from a backup at {index}"
+                "{initial_members:?} are restored from a backup at {index}"
             ))
         });
         let mut starting = Vec::new();
         for place in 0..self.nodes.len() {
             let node = self.nodes[place].id;
-            self.configure(place, &founders).map_err(cannot_start)?;
+            self.configure(place, &initial_members)
+                .map_err(cannot_start)?;
             starting.extend(self.erase(place).then_some(place));
-            if founders.contains(node) {
+            if initial_members.contains(node) {
                 self.write_restored(place, &history);
                 self.nodes[place].disk.seed(backup.clone());
             }
             if !self.shares_machines {
-                self.nodes[place].is_held = !founders.contains(node);
+                self.nodes[place].is_held = !initial_members.contains(node);
             }
         }
-        let is_initial: Vec<_> = self.nodes.iter().map(|n| founders.contains(n.id)).collect();
+        let is_initial: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|n| initial_members.contains(n.id))
+            .collect();
         if let Some(identities) = &mut self.identities {
             identities.bootstrap(&is_initial);
             identities.see(0, index, &members);
         }
         self.reset_invariants();
-        self.founders = founders;
+        self.initial_members = initial_members;
         starting
             .into_iter()
             .try_for_each(|place| self.start(place).map(drop))

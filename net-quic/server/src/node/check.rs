@@ -121,9 +121,10 @@ struct StoredMembers<'a> {
 
 impl PlacedVisitor for StoredMembers<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
-        if let (Ok(founders), Some(group)) = (founders(self.config), self.config.group_ids().next())
+        if let (Ok(initial_members), Some(group)) =
+            (initial_members(self.config), self.config.group_ids().next())
         {
-            self.members = node::stored_members::<A>(self.log, group, &founders, &options);
+            self.members = node::stored_members::<A>(self.log, group, &initial_members, &options);
         }
     }
 }
@@ -177,7 +178,7 @@ fn runs(config: &Config) -> bool {
 /// Checks that the protocol accepts these members and options.
 struct CheckProtocol<'a> {
     config: &'a Config,
-    founders: Option<Members>,
+    initial_members: Option<Members>,
     problems: &'a mut Vec<String>,
 }
 
@@ -188,8 +189,8 @@ impl PlacedVisitor for CheckProtocol<'_> {
             let applied = program::apply_options(self.config, &mut options);
             self.problems.extend(applied.err());
         }
-        if let Some(founders) = &self.founders
-            && let Err(why) = A::config(&options, founders, node)
+        if let Some(initial_members) = &self.initial_members
+            && let Err(why) = A::config(&options, initial_members, node)
         {
             self.problems.push(why);
         }
@@ -215,14 +216,14 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
         problems.push(format!("joins: {name} does not support adding nodes"));
     }
     problems.extend(config.cannot_join());
-    let founders = founders(config);
+    let initial_members = initial_members(config);
     // Other errors in the list have been reported with the file itself.
-    if let Err(error @ QuorumError::TooMany(_)) = &founders {
+    if let Err(error @ QuorumError::TooMany(_)) = &initial_members {
         problems.push(error.to_string());
     }
     let mut tries = CheckProtocol {
         config,
-        founders: founders.ok(),
+        initial_members: initial_members.ok(),
         problems: &mut *problems,
     };
     if !super::visit::<R>(config, &mut tries) {
@@ -231,7 +232,7 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
 }
 
 /// The initial members, as a start of the node would pass them.
-fn founders(config: &Config) -> Result<Members, QuorumError> {
+fn initial_members(config: &Config) -> Result<Members, QuorumError> {
     let named = config.peers.iter().map(|peer| NodeId(peer.node));
     let joined = config.joins != Joins::Founds;
     Members::new(named.filter(|node| !joined || node.0 != config.node))
@@ -247,9 +248,9 @@ struct CheckStored<'a> {
 impl PlacedVisitor for CheckStored<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         // Other errors in the list have been reported with the file itself.
-        if let Ok(founders) = founders(self.config) {
+        if let Ok(initial_members) = initial_members(self.config) {
             let groups = self.config.group_ids();
-            self.found = node::check_stored::<A>(self.log, groups, &founders, &options);
+            self.found = node::check_stored::<A>(self.log, groups, &initial_members, &options);
         }
     }
 }

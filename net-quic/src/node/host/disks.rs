@@ -206,7 +206,7 @@ impl PeerDisks {
     }
 
     /// The disk with which `node` bootstrapped `group`. `None` while it is unknown.
-    pub(super) fn founder(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
+    pub(super) fn initial_disk(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let named = state.founding.get(&group);
         let named = named.and_then(|disks| disks.get(&node));
@@ -227,7 +227,7 @@ pub(super) struct MemberDisks {
 impl MemberDisks {
     /// The disk with which a node bootstrapped the group, if that is known.
     pub(super) fn bootstrap(&self, node: NodeId) -> Option<DiskId> {
-        self.met.founder(self.group, node)
+        self.met.initial_disk(self.group, node)
     }
 }
 

@@ -53,7 +53,7 @@ pub enum GroupState {
 pub(super) struct Entry {
     pub(super) state: GroupState,
     pub(super) protocol: Option<String>,
-    pub(super) founders: Option<Vec<NodeId>>,
+    pub(super) initial_members: Option<Vec<NodeId>>,
     /// Records recovered when the log was opened. `None` once a replica has consumed them: they
     /// then have to be read from disk.
     pub(super) records: Option<Vec<Recovered>>,
@@ -104,7 +104,7 @@ impl Default for Entry {
         Self {
             state: GroupState::Stopped,
             protocol: None,
-            founders: None,
+            initial_members: None,
             records: Some(Vec::new()),
             last: Lsn::ZERO,
             removed: Lsn::ZERO,
@@ -161,7 +161,7 @@ impl Groups {
             group: *group,
             state: entry.state.clone(),
             protocol: entry.protocol.clone(),
-            founders: entry.founders.clone(),
+            founders: entry.initial_members.clone(),
         })
         .collect()
     }

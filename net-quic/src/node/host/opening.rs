@@ -15,7 +15,7 @@ use crate::{
         GROUP, StartError,
         assembly::NodeContext,
         bootstrap::Confirmations,
-        directory::{DataDirectory, founders},
+        directory::{DataDirectory, initial_members},
         durability::{self, run_blocking},
         founding::{BootstrapFile, ExpectedBootstrap},
         liveness::LivenessMonitor,
@@ -178,7 +178,7 @@ async fn open(
     }
     let peer_disks = Arc::new(metadata.peer_disks);
     let registry = Arc::clone(&peer_disks);
-    let group_disks = Box::new(move |group, node| registry.founder(group, node));
+    let group_disks = Box::new(move |group, node| registry.initial_disk(group, node));
     endpoint.bootstrap().set_group_disks(group_disks);
     let inner = Arc::new(Inner {
         liveness: has_liveness_probes.then(|| LivenessMonitor::start(&endpoint)),
@@ -245,7 +245,7 @@ fn entries(
             disk.release(group, founding.removed.next());
         }
         let entry = Entry {
-            founders: founders(&founding),
+            initial_members: initial_members(&founding),
             protocol: founding.protocol,
             records: records.into_memory(),
             last,

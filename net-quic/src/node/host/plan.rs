@@ -20,7 +20,7 @@ pub(in crate::node) struct ReplicaRequest {
     pub(in crate::node) node: NodeId,
     pub(in crate::node) group: GroupId,
     /// The initial members. May include `node` even if it is being readmitted.
-    pub(in crate::node) founders: Vec<NodeId>,
+    pub(in crate::node) initial_members: Vec<NodeId>,
     pub(in crate::node) arrival: Arrival,
     pub(in crate::node) runtime: runtime::Options,
 }
@@ -33,18 +33,17 @@ impl ReplicaRequest {
         if group == RESERVED {
             return Err(StartError::Permanent { group });
         }
-        let is_initial_member = self.arrival == Arrival::Founder;
-        let founders = self.founders.iter().copied();
-        let members =
-            Members::new(founders.filter(|founder| is_initial_member || *founder != node));
+        let is_initial_member = self.arrival == Arrival::InitialMember;
+        let initial_members = self.initial_members.iter().copied();
+        let members = Members::new(initial_members.filter(|it| is_initial_member || *it != node));
         let members = members.map_err(|source| StartError::Members {
             node,
             source: Some(source),
         })?;
-        let is_listed = self.founders.contains(&node);
+        let is_listed = self.initial_members.contains(&node);
         let has_log = contract == Contract::ReplicatedLog;
         let may_start = match self.arrival {
-            Arrival::Founder => is_listed,
+            Arrival::InitialMember => is_listed,
             Arrival::NewNode => has_log && !is_listed,
             // With a fixed set of node IDs, an unlisted node would be mistaken for another initial
             // member. Such a protocol has several logs, and only the hello, which belongs to
@@ -61,7 +60,7 @@ impl ReplicaRequest {
 pub(in crate::node) struct ReplicaPlan {
     pub(super) group: GroupId,
     /// The initial members as the caller has listed them.
-    pub(super) founders: Vec<NodeId>,
+    pub(super) initial_members: Vec<NodeId>,
     pub(super) expected: ExpectedBootstrap,
     pub(super) arrival: Arrival,
     pub(super) runtime: runtime::Options,
@@ -80,7 +79,7 @@ impl ReplicaPlan {
     ) -> Result<Self, StartError> {
         let expected = ExpectedBootstrap {
             protocol: A::NAME,
-            founders: request.members(A::CONTRACT, A::READMITS)?,
+            initial_members: request.members(A::CONTRACT, A::READMITS)?,
         };
         let elects = |members: &Members, node| {
             A::config(protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
@@ -94,7 +93,7 @@ impl ReplicaPlan {
         cluster_settings: Values,
         elects: &dyn Fn(&Members, NodeId) -> bool,
     ) -> Result<Self, StartError> {
-        let members = &expected.founders;
+        let members = &expected.initial_members;
         let has_replica = elects(members, request.node);
         let may_quiesce = has_replica || members.iter().any(|member| elects(members, member));
         let arrival = match request.arrival {
@@ -104,7 +103,7 @@ impl ReplicaPlan {
         };
         Ok(Self {
             group: request.group,
-            founders: request.founders,
+            initial_members: request.initial_members,
             expected,
             arrival,
             runtime: runtime::Options {
@@ -127,9 +126,9 @@ impl ReplicaPlan {
         let request = ReplicaRequest {
             node,
             group: settings.group,
-            founders: settings.founders.into_iter().collect(),
+            initial_members: settings.founders.into_iter().collect(),
             arrival: match settings.joins {
-                false => Arrival::Founder,
+                false => Arrival::InitialMember,
                 true => Arrival::Replacement {
                     unnamed_from: may_be_unnamed.then_some(Index(1)),
                 },
@@ -142,6 +141,6 @@ impl ReplicaPlan {
 
     /// Whether the replica was added after bootstrap.
     pub(super) fn joins(&self) -> bool {
-        self.arrival != Arrival::Founder
+        self.arrival != Arrival::InitialMember
     }
 }

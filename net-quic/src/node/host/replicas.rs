@@ -53,7 +53,7 @@ struct Prepared {
 struct Registration {
     wiring: Wiring,
     protocol: &'static str,
-    founders: Vec<NodeId>,
+    initial_members: Vec<NodeId>,
     changing: Changing,
 }
 
@@ -202,7 +202,7 @@ impl Host {
         pending
             .storage
             .validate(&self.inner, &pending.plan, &|expected, found| {
-                founding::founders::<A>(expected, &protocol, found)
+                founding::initial_members::<A>(expected, &protocol, found)
             })?;
         let Prepared {
             assembly,
@@ -263,7 +263,7 @@ impl Host {
             let opened = inner.disk.with(|disk| disk.group(group));
             let (disk, reports) = opened.ok_or(StartError::ShuttingDown { group })?;
             if let Some(confirmations) = inner.confirmations.as_ref().filter(|_| !plan.joins()) {
-                let others = plan.expected.founders.others(node).collect();
+                let others = plan.expected.initial_members.others(node).collect();
                 confirmations.await_for(endpoint, group, &others);
             }
             endpoint
@@ -284,7 +284,7 @@ impl Host {
                 assembly: Assembly {
                     group,
                     own_disk,
-                    members: plan.expected.founders,
+                    members: plan.expected.initial_members,
                     options: plan.runtime,
                     records: storage.records,
                     durable: storage.last,
@@ -301,7 +301,7 @@ impl Host {
                         identity,
                     },
                     protocol: plan.expected.protocol,
-                    founders: plan.founders,
+                    initial_members: plan.initial_members,
                     changing,
                 },
             })
@@ -317,8 +317,8 @@ impl Host {
         if let Some(identity) = &wiring.identity {
             identity.follow(started.rosters, membership.clone());
             let registry = Arc::clone(&inner.peer_disks);
-            let founder = Box::new(move |node| registry.founder(group, node));
-            endpoint.follow_other(group, membership, founder);
+            let initial_disk = Box::new(move |node| registry.initial_disk(group, node));
+            endpoint.follow_other(group, membership, initial_disk);
         } else {
             endpoint.follow(membership);
             endpoint.follow_leader(status.watch.led());
@@ -327,7 +327,7 @@ impl Host {
         let is_late = registration.changing.change(|entry| {
             (entry.control, entry.transfers) = (Some(started.control), started.transfers);
             entry.protocol = Some(registration.protocol.into());
-            entry.founders = Some(registration.founders);
+            entry.initial_members = Some(registration.initial_members);
             inner.groups.is_closing()
         });
         registration.changing.runs();

@@ -92,10 +92,10 @@ impl ReplicaStorage {
         &mut self,
         host: &Inner,
         plan: &ReplicaPlan,
-        founders: InitialMembersOf<'_>,
+        initial_members: InitialMembersOf<'_>,
     ) -> Result<(), StartError> {
         let (context, durable) = (&host.node_context, self.own_last());
-        let others = plan.expected.founders.others(context.node);
+        let others = plan.expected.initial_members.others(context.node);
         let connected = context.endpoint.weak_connected_disks();
         let others = host.peer_disks.founding(others, connected);
         let Some(file) = &mut self.file else {
@@ -111,7 +111,7 @@ impl ReplicaStorage {
             joined: plan.joins(),
             others,
         };
-        self.update = file.validate_start(&plan.expected, founders, &found)?;
+        self.update = file.validate_start(&plan.expected, initial_members, &found)?;
         let named = self.update.as_ref().map(|update| &update.disks);
         self.founding_disks = named.unwrap_or(file.disks()).clone();
         Ok(())
