@@ -280,9 +280,9 @@ fn groups_are_simulated_for_replicated_logs_alone() {
         runs,
         [(Some("multipaxos"), Some(3)), (Some("raft"), Some(3))]
     );
-    let refused = xtask(&["sim", "--groups", "3", "--algorithm", "raft,paxos"]);
-    assert_eq!(refused.status.code(), Some(2));
-    assert!(text(&refused.stderr).contains("leave paxos out"));
+    let rejected = xtask(&["sim", "--groups", "3", "--algorithm", "raft,paxos"]);
+    assert_eq!(rejected.status.code(), Some(2));
+    assert!(text(&rejected.stderr).contains("leave paxos out"));
 }
 
 #[test]

@@ -312,11 +312,11 @@ impl Calls {
         self.room.notify_waiters();
         unseen.append(&mut queue.calls);
         drop(queue);
-        let refused = |submitted: Submitted| {
+        let rejected = |submitted: Submitted| {
             let answer = Answer::Refused(Refusal::ShuttingDown);
             (submitted.call.id, answer)
         };
-        let mut answers = unseen.into_iter().map(refused).collect();
+        let mut answers = unseen.into_iter().map(rejected).collect();
         self.answer(&mut answers, &mut Vec::new(), drop);
     }
 }

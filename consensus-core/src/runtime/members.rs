@@ -254,18 +254,18 @@ async fn change_with_retries<G: Management + ?Sized>(
 ) -> Result<Index, ManageError> {
     let began = Instant::now();
     let left = move || within.saturating_sub(began.elapsed());
-    let mut refused = None;
+    let mut rejected = None;
     loop {
         let asked = group.change_members(vec![change.clone()], left());
         match asked.await {
             Err(error) if error.is_passing() && PAUSE < left() => {
-                refused = Some(error);
+                rejected = Some(error);
                 sleep(PAUSE).await;
             }
             // There was no time left to find the leader; the leader's last rejection is more useful
             // to the caller.
-            Err(ManageError::NotLeader(None)) if refused.is_some() => {
-                return Err(refused.unwrap_or(ManageError::Unknown));
+            Err(ManageError::NotLeader(None)) if rejected.is_some() => {
+                return Err(rejected.unwrap_or(ManageError::Unknown));
             }
             ended => return ended,
         }

@@ -98,10 +98,10 @@ impl TimeoutUpdater {
         let (Some(sender), Some(wanted)) = (&self.wanted, A::timeouts(options)) else {
             return Err(TimeoutsError::Fixed(A::NAME));
         };
-        let mut refused = Ok(());
+        let mut rejected = Ok(());
         sender.send_if_modified(|now| {
             if wanted.value() < now.value() && leases == Leases::Possible {
-                refused = Err(TimeoutsError::Shorter {
+                rejected = Err(TimeoutsError::Shorter {
                     option: now.option(),
                     now: now.value(),
                     wanted: wanted.value(),
@@ -111,7 +111,7 @@ impl TimeoutUpdater {
             *now = wanted;
             true
         });
-        refused
+        rejected
     }
 
     /// Subscribes to the most recently set timeouts. `None` if they cannot be changed.

@@ -418,8 +418,8 @@ fn the_end_of_a_group_is_on_disk_before_it_is_reported() {
         alpha: 2,
         ..Options::default()
     };
-    let founders = Members::new([1, 2, 3].map(NodeId)).expect("distinct");
-    let config = MultiPaxos::config(&options, &founders, NodeId(2)).expect("it fits");
+    let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("distinct");
+    let config = MultiPaxos::config(&options, &initial_members, NodeId(2)).expect("it fits");
     let mut node = MultiPaxos::recover(config, Boot(1), []).expect("a blank disk");
     let mut stepper = Stepper::new(Lsn::ZERO);
     let mut learn = |runs: Vec<Run>| {

@@ -100,14 +100,14 @@ async fn a_certificate_that_proves_nothing_is_rejected() {
         ("for servers only", forger.issue(2, &BOTH[..1], true), true),
         ("none", forger.issue(2, &BOTH, true), false),
     ];
-    for (refused, (what, identity, shows)) in (1..).zip(cases) {
+    for (rejected, (what, identity, shows)) in (1..).zip(cases) {
         let dialling = hostile::config(&identity, shows, PEER, None).unwrap();
         let dialled = raw::dial(one.address, 1, dialling).await;
         if let Ok(dialled) = dialled {
             // The dialer completes its handshake before the listener has verified the certificate.
             dialled.connection.closed().await;
         }
-        until(what, || one.count(Counter::HandshakeFailed) == refused).await;
+        until(what, || one.count(Counter::HandshakeFailed) == rejected).await;
         assert!(one.endpoint.connected().is_empty(), "{what}");
     }
     let dialled = raw::dial(one.address, 1, raw::config(&good, PEER, None));
@@ -222,11 +222,11 @@ async fn nw_08_rotation_under_load_fails_no_request() {
             caller = next;
         }
     }
-    let refused = one.count(Counter::HandshakeFailed);
+    let rejected = one.count(Counter::HandshakeFailed);
     let late = old.issue(Role::Client).unwrap().trusting(both);
     let _ = raw::dial(one.address, 1, raw::config(&late, CLIENT, None)).await;
     until("the old certificate is rejected", || {
-        one.count(Counter::HandshakeFailed) > refused
+        one.count(Counter::HandshakeFailed) > rejected
     })
     .await;
     println!("{number} calls during two exchanges of authority, none failed");

@@ -68,7 +68,7 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         );
         let settings = cluster.settings::<Raft>(one).unwrap();
         let started = cluster.start_with(settings, limits, founded.clone());
-        let founder = started.await.unwrap();
+        let initial_member = started.await.unwrap();
         let client = cluster.client().unwrap();
         let mut sessions = Vec::new();
         for _ in 0..3 {
@@ -80,7 +80,7 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
 
         // The programs now configure another limit.
         let newcomer = join(PATIENCE).await.unwrap();
-        let last = founder.progress().applied;
+        let last = initial_member.progress().applied;
         until("the new node has it all", || {
             newcomer.progress().applied >= last
         })
@@ -89,7 +89,7 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         let kept = fs::read_to_string(cluster.data(two).join("sessions"));
         assert_eq!(kept.unwrap(), "2 2\n");
         newcomer.shutdown().await.unwrap();
-        founder.shutdown().await.unwrap();
+        initial_member.shutdown().await.unwrap();
 
         let survivor = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
         let new = recovery::recover::<Raft>(&survivor, &cluster.scratch("new"), &free_addresses(1))

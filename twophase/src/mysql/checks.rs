@@ -176,9 +176,9 @@ mod tests {
             ("wsrep_on", "ON", "use a server of its own"),
             ("read_only", "ON", "connect to the primary"),
         ] {
-            let refused = judged(&[(name, value)]);
-            let names_it = name == "version" || refused.contains(name);
-            assert!(names_it && refused.contains(way_out), "{refused}");
+            let rejected = judged(&[(name, value)]);
+            let names_it = name == "version" || rejected.contains(name);
+            assert!(names_it && rejected.contains(way_out), "{rejected}");
         }
     }
 

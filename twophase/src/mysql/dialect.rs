@@ -367,7 +367,7 @@ impl Dialect for MySql {
     }
 
     async fn prepare(&self, session: &mut Session, name: &str) -> Result<Preparation, MysqlError> {
-        let refused = |why: &MysqlError| {
+        let rejected = |why: &MysqlError| {
             let why = format!("the work has ended its transaction, or an error has: {why}");
             Ok(Preparation::Refused(why))
         };
@@ -379,7 +379,7 @@ impl Dialect for MySql {
         let written = match session.rows_written().await {
             Err(why) if is(&why, code::WRONG_STATE) => {
                 self.roll_back(session, name).await?;
-                return refused(&why);
+                return rejected(&why);
             }
             written => written?,
         };
@@ -392,7 +392,7 @@ impl Dialect for MySql {
             .await?;
         if let Err(why) = session.run(&format!("XA END {}", xid(name))).await {
             self.roll_back(session, name).await?;
-            return refused(&why);
+            return rejected(&why);
         }
         // Only a prepared transaction keeps its read locks. If they were released now, reads in
         // other databases could see newer data, and a total across databases could be wrong.

@@ -293,16 +293,16 @@ mod tests {
         let opts = Opts::from_url("mysql://bank@127.0.0.1/bank").expect("it is a URL");
         let settings = Settings::new(opts, ClusterId(7), NodeId(2));
         assert!(settings.validate().is_ok());
-        let refused = |change: fn(&mut Settings)| {
+        let rejected = |change: fn(&mut Settings)| {
             let mut settings = settings.clone();
             change(&mut settings);
             settings.validate().map_err(|why| why.to_string())
         };
         let too_short =
             |name: &str| Err(format!("the setting {name} must be at least a millisecond"));
-        let sweep = refused(|settings| settings.sweep = Duration::ZERO);
+        let sweep = rejected(|settings| settings.sweep = Duration::ZERO);
         assert_eq!(sweep, too_short("sweep"));
-        let statement = refused(|settings| settings.statement_timeout = Duration::ZERO);
+        let statement = rejected(|settings| settings.statement_timeout = Duration::ZERO);
         assert_eq!(statement, too_short("statement_timeout"));
     }
 }

@@ -30,12 +30,12 @@ async fn changed_under_load(algorithm: &str, option: &str, share: u64) {
     until_all(&cluster, "keeps snapshots", keeps).await;
     for node in 1..=3 {
         let log = fs::read_to_string(cluster.log(node)).unwrap();
-        let refused: Vec<_> = log
+        let rejected: Vec<_> = log
             .lines()
             .filter(|l| l.contains("cannot change"))
             .collect();
-        assert_eq!(refused.len(), 1, "{log}");
-        assert!(refused[0].contains("`workers`"), "{log}");
+        assert_eq!(rejected.len(), 1, "{log}");
+        assert!(rejected[0].contains("`workers`"), "{log}");
     }
 
     // It has taken effect: a dead leader goes unnoticed for that long.

@@ -290,8 +290,8 @@ async fn operators_see_how_long_the_disk_hangs_and_how_many_calls_the_service_re
     tokio::time::advance(Duration::from_secs(1)).await;
     settle().await;
     assert_eq!(waiting(), Duration::ZERO);
-    let refused = call(&bench.node, "busy").await;
-    assert_eq!(refused, Answer::Refused(Refusal::Busy));
+    let rejected = call(&bench.node, "busy").await;
+    assert_eq!(rejected, Answer::Refused(Refusal::Busy));
     assert_eq!(bench.node.watch().counts().refused_busy, 1);
 }
 
@@ -334,8 +334,8 @@ async fn a_full_disk_rejects_calls_until_there_is_room() {
     bench.completion.full(true);
     settle().await;
     assert!(bench.node.status().disk_full);
-    let refused = call(&bench.node, "a").await;
-    assert_eq!(refused, Answer::Refused(Refusal::DiskFull));
+    let rejected = call(&bench.node, "a").await;
+    assert_eq!(rejected, Answer::Refused(Refusal::DiskFull));
     bench.completion.full(false);
     let reply = call(&bench.node, "a");
     settle().await;

@@ -255,11 +255,11 @@ mod tests {
         assert_eq!(leaderless(&[down(), down()]), "no node answers");
         assert!(leaderless(&[down(), knows(None)]).starts_with("no node leads"));
         assert!(leaderless(&[Err(CallError::Denied(String::new()))]).starts_with("no node leads"));
-        let refused = Err(CallError::Unreachable {
+        let rejected = Err(CallError::Unreachable {
             node: NodeId(1),
             reason: "certificate revoked".to_owned(),
         });
-        let said = leaderless(&[down(), refused]);
+        let said = leaderless(&[down(), rejected]);
         assert!(
             said.starts_with("no node answers (") && said.contains("revoked"),
             "{said}"

@@ -106,8 +106,8 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     }
     assert!(!limit.exists(), "another group may have the number");
     // No member is left that could add a replica.
-    let founders = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
-    let rejected = hosts.try_start(1, founders).await.unwrap_err();
+    let as_initial_member = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
+    let rejected = hosts.try_start(1, as_initial_member).await.unwrap_err();
     let why = rejected.to_string();
     assert!(why.contains("a new group ID"), "{why}");
     hosts.stop(1).await;

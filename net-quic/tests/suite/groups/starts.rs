@@ -118,10 +118,10 @@ async fn a_removed_replica_stays_removed_without_its_tombstone() {
     }
     // The remedy that the error names.
     host.remove(GROUP).await.unwrap();
-    let founder = bootstrap(&host, GROUP).await;
+    let initial_member = bootstrap(&host, GROUP).await;
     assert!(
-        matches!(founder, Err(StartError::Removed { .. })),
-        "{founder:?}"
+        matches!(initial_member, Err(StartError::Removed { .. })),
+        "{initial_member:?}"
     );
     joining().await.unwrap().shutdown().await.unwrap();
     host.shutdown().await;

@@ -12,9 +12,9 @@ use raft::Raft;
 async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     let group = Group::new();
     let slots = [(); 4].map(|()| Slots::default());
-    let mut founders = Vec::new();
+    let mut initial_members = Vec::new();
     for (id, slots) in (1..=3).zip(&slots) {
-        founders.push(group.start(id, slots).await.unwrap());
+        initial_members.push(group.start(id, slots).await.unwrap());
     }
     let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT / 10);
     let client = group.dir.client().unwrap();
@@ -56,7 +56,7 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
             .is_some_and(|group| group.member(NodeId(1)).is_none())
     };
     until("it is let go", is_gone).await;
-    drop(founders.remove(0));
+    drop(initial_members.remove(0));
     session.call("c3").await.unwrap();
     until("it has the values written since", has("c3")).await;
     node.shutdown().await.unwrap();
