@@ -22,8 +22,8 @@ fn reached(voters: &Joint, (node, own): (NodeId, Index), followers: &[Progress])
 }
 
 impl Raft {
-    /// Whether a local sync could be what completes a quorum. The leader sends entries before
-    /// writing them, and its sync usually finishes before the first acknowledgement arrives.
+    /// Whether a local sync could complete a quorum. The leader sends entries before writing them,
+    /// and its sync usually finishes before the first acknowledgement arrives.
     #[inline]
     pub(crate) fn may_commit_by_own_disk(&self) -> bool {
         let Role::Leader(leader) = &self.role else {
@@ -78,8 +78,8 @@ impl Raft {
             return;
         }
         // Until an overwrite is durable, the disk still has the replaced entries. A state on disk
-        // must not get ahead of it: recovery from this node alone would take those entries for the
-        // ones that the state has applied.
+        // must not get ahead of it: recovery from this node alone would mistake those entries for
+        // the ones that the state has applied.
         let is_held = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
         self.delivered_index =

@@ -254,7 +254,7 @@ impl Raft {
     }
 
     /// A leader keeps one `Progress` for every member. A new member is sent the entry that adds it:
-    /// with nothing to send, an idle leader would never find out what the member lacks.
+    /// with nothing to send, an idle leader would never find out which entries the member lacks.
     fn sync_progress_with_members(&mut self) {
         let (peers, before) = (self.peers(), self.log.last().previous());
         let Role::Leader(leader) = &mut self.role else {

@@ -60,7 +60,8 @@ pub(crate) struct Leader {
     pub(crate) idle: u8,
     /// The pending leadership transfer.
     pub(crate) transfer: Option<crate::transfer::LeadershipTransfer>,
-    /// The leader is no longer a voter. It commits what it has accepted, and accepts nothing new.
+    /// The leader is no longer a voter. It commits the entries that it has accepted, and accepts no
+    /// new ones.
     pub(crate) leaving: bool,
 }
 

@@ -66,7 +66,8 @@ impl Raft {
         let Some(epoch) = self.log.epoch(manifest.index) else {
             return;
         };
-        // A follower that received this snapshot would take the guess for the committed membership.
+        // A follower that received this snapshot would mistake the guess for the committed
+        // membership.
         if self.guesses_membership_at(manifest.index) {
             return;
         }

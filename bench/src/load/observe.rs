@@ -147,7 +147,7 @@ impl<C: Caller> Load<C> {
                 Outcome::Failed | Outcome::Timeout | Outcome::Unknown => {}
             }
             // A shard may have recovered during this attempt. Only if all shards served other reads
-            // during two consecutive attempts are these accounts locked for good.
+            // during two consecutive attempts are these accounts locked permanently.
             let serve = shards.iter().all(|shard| shard.has_responded_since(tried));
             let is_locked = serve && mem::replace(&mut failed, serve);
             shards.retain(|shard| !shard.has_responded_since(began));

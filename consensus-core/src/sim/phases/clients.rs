@@ -71,8 +71,9 @@ impl Phases<'_> {
                 if self.world.contract == Contract::AtomicCommit
                     || self.clients[client].sequence.is_multiple_of(4)
                 {
-                    // Only the node itself can report what it holds. In other contracts, the client returns
-                    // to the intended node now and then, in case a hint has sent it elsewhere.
+                    // Only the node itself can report what it holds. In other contracts, the client
+                    // returns to the intended node periodically, in case a hint has sent it
+                    // elsewhere.
                     self.clients[client].place = place;
                 }
                 self.workload.ask(client as u32, now, body.clone());

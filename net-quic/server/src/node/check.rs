@@ -168,7 +168,7 @@ fn preferred_leaders<R: Registry>(
     }
 }
 
-/// Whether the node is already running, judging by the locks on its data directory.
+/// Whether the node is already running, according to the locks on its data directory.
 fn runs(config: &Config) -> bool {
     let lock = config.data.join("lock");
     let is_locked = lock.exists() && matches!(RealFileSystem.lock(&lock), Ok(None));

@@ -45,7 +45,7 @@ fn unresolved_by(config: &Config, resolve: fn(&str) -> io::Result<()>) -> Vec<St
     for (&node, host) in &hosts {
         failures.insert(node, "the name server does not respond".to_owned());
         let (host, sender) = (host.to_string(), sender.clone());
-        // A lookup cannot be cancelled, so each gets a thread that nobody joins.
+        // A lookup cannot be cancelled, so each gets a detached thread.
         thread::spawn(move || sender.send((node, resolve(&host))));
     }
     drop(sender);

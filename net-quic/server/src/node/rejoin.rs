@@ -556,7 +556,7 @@ mod tests {
         }
     }
 
-    /// Without this check the data directory would be renamed in vain.
+    /// Without this check the data directory would be renamed needlessly.
     #[tokio::test]
     async fn a_rejoin_needs_a_leader() {
         let (directory, cluster, config) = TestDir::new("no-leader", &free_addresses(3));

@@ -59,7 +59,7 @@ pub(super) struct Entry {
     pub(super) records: Option<Vec<Recovered>>,
     /// The LSN of the last record. Valid only while no replica runs.
     pub(super) last: Lsn,
-    /// Records up to this LSN are void, even if no `founding` file says so.
+    /// Records up to this LSN are void, even if no `founding` file records that.
     pub(super) removed: Lsn,
     pub(super) control: Option<Control>,
     /// Belongs to the last replica, which may still be writing a snapshot after it has stopped.

@@ -359,7 +359,7 @@ fn is_full(failure: &Failure) -> bool {
     matches!(failure, Failure::Local(error) if error.sqlite_error_code() == full)
 }
 
-/// Stops this node after a fault such as a full or broken disk. The other nodes go on.
+/// Stops this node after a fault such as a full or broken disk. The other nodes continue.
 fn or_stop<T>(outcome: rusqlite::Result<T>) -> T {
     outcome.unwrap_or_else(|error| panic!("the database cannot be written: {error}"))
 }
