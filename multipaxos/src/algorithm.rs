@@ -73,7 +73,7 @@ impl Options {
             "keep_bytes" => self.keep_bytes = number()?,
             _ => {
                 return Err(format!(
-                    "`{name}` is no option of multipaxos; there are {OPTIONS}"
+                    "`{name}` is not an option of multipaxos; there are {OPTIONS}"
                 ));
             }
         }

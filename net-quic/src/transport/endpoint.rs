@@ -315,13 +315,13 @@ impl Endpoint {
         });
     }
 
-    /// Follows the membership of a group other than group 0, and dials its members too. `founder`
+    /// Follows the membership of a group other than group 0, and dials its members too. `initial_disk`
     /// returns the disk with which a node bootstrapped the group, which the log does not record.
     pub(crate) fn follow_other(
         &self,
         id: GroupId,
         mut group: watch::Receiver<Option<Arc<Group>>>,
-        founder: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
+        initial_disk: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
     ) {
         self.bootstrap().follow(id, group.clone());
         let shared = Arc::clone(&self.shared);
@@ -332,7 +332,7 @@ impl Endpoint {
                 // connection. The group that readmitted the node with it may no longer run here. A
                 // node's first disk needs no listing.
                 let peer = shared.peer_table.find(member.node);
-                if let Some(disk) = founder(member.node)
+                if let Some(disk) = initial_disk(member.node)
                     && peer.is_some_and(|peer| peer.has_other_first_disk(disk))
                 {
                     member.disk = disk;
