@@ -25,6 +25,7 @@ fn a_directory_is_written_and_read_back() {
         error.ends_with("has schema 2, this program reads 1"),
         "{error}"
     );
+    fs::remove_dir_all(&dir).unwrap();
     assert!(
         Report::read(&dir)
             .unwrap_err()
