@@ -495,7 +495,8 @@ fn a_lagging_machine_catches_up_by_snapshot() {
 #[test]
 fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     let options = Options::<bench::replicated::Over<raft::Raft>> {
-        reclaim_every: 16,
+        // The hosted node releases no records, which would cause a trailing snapshot.
+        reclaim_every: 1 << 20,
         // A snapshot takes hundreds of such parts.
         snapshot_part: 4,
         ..Options::default()
