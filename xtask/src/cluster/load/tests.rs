@@ -228,7 +228,7 @@ async fn malformed_responses_fail_the_check() {
     let (records, _) = run(vec![Behaviour::Noise], None).await;
     let check = verify::judge(&records, None).expect("it was asked for");
     assert!(check.is_broken(), "{check:?}");
-    assert!(check.detail.contains("are no results"), "{check:?}");
+    assert!(check.detail.contains("are not results"), "{check:?}");
 }
 
 /// The clients only write, so the loss shows only in the reads after the load.
