@@ -308,6 +308,11 @@ impl<A: Algorithm> ServiceRunner<A> {
             .min()
     }
 
+    /// The service's own next wake-up.
+    pub(super) fn service_wake(&self) -> Option<Time> {
+        self.service.next_wake()
+    }
+
     /// Wakes the service if its wake-up time has been reached.
     pub(super) fn wake(&mut self, now: Time) {
         if self.service.next_wake().is_some_and(|moment| moment <= now) {

@@ -304,9 +304,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     fn next_wake(&self) -> Option<Time> {
         match &self.application {
-            Application::Together(runner) => runner.next_wake(),
+            Application::Together(runner) if self.takes_calls(self.reads()) => runner.next_wake(),
+            // Only taking the calls ends a commit delay, so its end would be due in every turn.
+            Application::Together(runner) => runner.service_wake(),
             Application::Apart(..) => None,
         }
+    }
+
+    /// Calls are taken despite backpressure if the disk is full. They add nothing to it, because
+    /// each is either rejected or needs no space.
+    fn takes_calls(&self, reads: Reads) -> bool {
+        reads == Reads::Everything || self.records.reports.is_full()
     }
 
     /// Takes the pending input and handles it as one batch.
@@ -321,15 +329,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let reads = self.reads();
         self.inbox.take(&mut self.taken, reads);
-        let asked = match &mut self.application {
+        let takes_calls = self.takes_calls(reads);
+ let asked = match &mut self.application {
             Application::Together(runner) => {
                 if let Some(error) = runner.take_broken() {
                     return Err(error);
                 }
-                // Take calls despite backpressure if the disk is full. They add nothing to it,
-                // because each is either rejected or needs no space.
-                let takes = reads == Reads::Everything || self.records.reports.is_full();
-                takes && runner.take_calls()
+                takes_calls && runner.take_calls()
             }
             Application::Apart(channel, _) => {
                 if channel.ended.load(SeqCst) {

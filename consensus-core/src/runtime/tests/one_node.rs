@@ -275,6 +275,28 @@ async fn calls_of_several_clients_wait_for_each_other_and_those_of_one_alone_do_
     assert_eq!((bench.disk.batches(), bench.disk.taken()), (5, 7));
 }
 
+/// Found by whole-node seeds: the pump spun until the disk had caught up.
+#[tokio::test(start_paused = true)]
+async fn a_commit_delay_that_ends_under_backpressure_does_not_keep_the_node_busy() {
+    let bench = bench(Options::default());
+    bench.node.set_commit_delay(Duration::from_millis(5));
+    let handle = bench.node.handle();
+    let _first = handle.call(ClientId(1), Sequence(0), body("a"));
+    settle().await;
+    bench.disk.set_backlog(Options::default().disk_backlog + 1);
+    let _second = handle.call(ClientId(2), Sequence(0), body("b"));
+    tokio::time::advance(Duration::from_millis(6)).await;
+    settle().await;
+    let batches = bench.node.counts().batches;
+    settle().await;
+    assert_eq!(bench.node.counts().batches, batches, "the node sleeps");
+    assert_eq!(bench.disk.taken(), 1);
+    bench.disk.set_backlog(0);
+    bench.completion.durable(GroupId(0), Lsn(1));
+    settle().await;
+    assert_eq!(bench.disk.taken(), 2);
+}
+
 #[tokio::test(start_paused = true)]
 async fn operators_see_how_long_the_disk_hangs_and_how_many_calls_the_service_rejects() {
     let bench = bench(Options::default());
