@@ -330,7 +330,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let reads = self.reads();
         self.inbox.take(&mut self.taken, reads);
         let takes_calls = self.takes_calls(reads);
- let asked = match &mut self.application {
+        let asked = match &mut self.application {
             Application::Together(runner) => {
                 if let Some(error) = runner.take_broken() {
                     return Err(error);

@@ -21,7 +21,7 @@ use std::{
 use tokio::{
     select,
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep_until},
 };
 
 /// A certificate is renewed this long before it expires.
@@ -33,6 +33,9 @@ const EXCHANGED_BEFORE: Duration = Duration::from_secs(24 * 3600);
 
 /// The shortest and the longest interval between checks of the directory.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15 * 60));
+
+/// How soon a jump of the wall clock is noticed.
+const CLOCK_CHECK: Duration = Duration::from_secs(30);
 
 /// The delay between first seeing a revocation list and enforcing it. By then every process that
 /// uses this directory has checked it twice and loaded its new key; otherwise it would be cut off
@@ -76,7 +79,7 @@ pub(super) async fn watch<T>(
         let left = not_after.duration_since(platform::wall_clock());
         let wait = left.unwrap_or_default() / 3;
         select! {
-            () = sleep(wait.clamp(PAUSE.0, PAUSE.1)) => {}
+            () = sleep_on_both_clocks(wait.clamp(PAUSE.0, PAUSE.1)) => {}
             changed = ends.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
@@ -121,6 +124,15 @@ pub(super) async fn watch<T>(
             );
         }
         told = error;
+    }
+}
+
+/// Waits until `time` has passed on the monotonic clock or on the wall clock. Certificates expire
+/// by the latter, which jumps when it is corrected or the machine resumes from a suspension.
+async fn sleep_on_both_clocks(time: Duration) {
+    let (end, wall_end) = (Instant::now() + time, platform::wall_clock() + time);
+    while Instant::now() < end && platform::wall_clock() < wall_end {
+        sleep_until(end.min(Instant::now() + CLOCK_CHECK)).await;
     }
 }
 
@@ -326,7 +338,7 @@ mod tests {
         ));
         let until = async |holds: &dyn Fn(&Identity) -> bool| {
             for _ in 0..100 {
-                sleep(PAUSE.1).await;
+                tokio::time::sleep(PAUSE.1).await;
                 if holds(&owner.lock().unwrap()) {
                     return;
                 }

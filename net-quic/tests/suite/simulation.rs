@@ -229,3 +229,23 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
         assert!(failed_writes.count() > 0);
     }
 }
+
+/// Found by whole-node seeds: the node noticed only at its next check, up to 15 minutes later.
+#[test]
+fn a_certificate_is_renewed_soon_after_the_clock_jumps_towards_its_expiry() {
+    Simulation::new(1).check(async |world| {
+        let cluster = TestCluster::start::<Raft, _>(&world, 1, |_, _| KeyValue::default());
+        cluster.leader().await;
+        let certificate = || fs::read(world.root().join("cluster/node-1.pem")).unwrap();
+        let before = certificate();
+        sleep(Duration::from_secs(35)).await;
+        assert_eq!(certificate(), before);
+        world.inject(&Fault::Skew {
+            target: Target::Node(MACHINE),
+            by: net_quic::VALIDITY - Duration::from_secs(24 * 3600),
+            behind: false,
+        });
+        sleep(Duration::from_secs(35)).await;
+        assert_ne!(certificate(), before);
+    });
+}
