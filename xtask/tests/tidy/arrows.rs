@@ -170,18 +170,31 @@ fn a_protocol_goes_without_the_standard_library() {
     }
 }
 
-/// Nodes would call its unoptimised instances of `Vec::push` and the like, and every figure of `cargo xtask` would be worse.
+/// A crate at level 1 calls the instances of `Vec::push` and the like that its unoptimised
+/// dependencies have compiled. Every figure of `cargo xtask` would be worse.
 #[test]
-fn nothing_below_the_measured_nodes_is_built_without_optimisation() {
+fn measured_nodes_call_no_unoptimised_code() {
     let text = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has one");
     let manifest: toml::Table = text.parse().expect("it is TOML");
     let profile = &manifest["profile"]["release"];
-    let is_unoptimised = |table: &toml::Value| table["opt-level"].as_integer() == Some(0);
-    assert!(!is_unoptimised(profile));
-    let below = below("bench");
+    assert_eq!(profile.get("opt-level"), None, "the default is 3");
+    let below = &below("bench") & &BTreeSet::from_iter(packages());
     assert!(below.contains("consensus-node-core"));
+    let hot = [
+        "*",
+        "bench",
+        "bytes",
+        "crc32c",
+        "quinn",
+        "quinn-proto",
+        "ring",
+        "rustls",
+        "tokio",
+    ];
     for (name, table) in profile["package"].as_table().expect("a table") {
-        let is_below = name == "*" || below.contains(name);
-        assert!(!(is_below && is_unoptimised(table)), "{name}");
+        let is_hot = below.contains(name) || hot.contains(&name.as_str());
+        let level = table["opt-level"].as_integer();
+        let is_allowed = matches!(level, Some(2 | 3)) || (level == Some(0) && !is_hot);
+        assert!(is_allowed, "{name}");
     }
 }
