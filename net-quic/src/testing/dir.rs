@@ -18,6 +18,9 @@ use tempfile::TempDir;
 /// disk.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
+/// Attempts to remove the directory. Each data directory can make one fail.
+const REMOVALS: usize = 32;
+
 const WRITABLE: &str = "the temporary directory is writable";
 
 /// A temporary [`ClusterDir`] with free loopback addresses, for a test that starts its nodes
@@ -36,6 +39,14 @@ pub struct TestDir {
 impl fmt::Debug for TestDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("TestDir").field(&self.cluster).finish()
+    }
+}
+
+impl Drop for TestDir {
+    fn drop(&mut self) {
+        // A dropped node stops in the background. Its last files can interrupt the removal, which
+        // would leave hundreds of megabytes behind.
+        let _ = (0..REMOVALS).find(|_| fs::remove_dir_all(self.temp.path()).is_ok());
     }
 }
 
