@@ -178,7 +178,11 @@ async fn scenario(
         checks::replicas_converge(cluster).await?;
     }
     history.judge(cluster)?;
-    let last_backup = backups::take_while_the_source_dies(cluster, &history).await?;
+    // A short-lived certificate may still expire, and the source must be the only node that fails.
+    let last_backup = match faults.contains(&FaultKind::Badcert) {
+        true => None,
+        false => backups::take_while_the_source_dies(cluster, &history).await?,
+    };
     for backup in backup.into_iter().chain(last_backup) {
         checks::backup_restores(cluster, &history, backup).await?;
     }
