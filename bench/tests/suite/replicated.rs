@@ -521,11 +521,11 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
 
     let sent = cluster.world.sent_of("Snapshot");
     cluster.part(false);
-    for _ in 0..10_000 {
-        if cluster.world.sent_of("Snapshot") > sent {
-            break;
-        }
-        cluster.pass(1);
+    let end = cluster.world.now() + Duration::from_secs(10);
+    while cluster.world.sent_of("Snapshot") == sent {
+        assert!(cluster.world.now() < end, "no transfer starts");
+        cluster.world.step().expect("every promise holds");
+        cluster.hear();
     }
     let before = last(&cluster).expect("records").next();
     for token in 1..=10 {
