@@ -480,7 +480,7 @@ mod tests {
             let error = text.parse::<FaultSpec>().expect_err(text).to_string();
             assert!(error.contains(part), "{text}: {error}");
         };
-        says("explode:2", "known are drop, dup");
+        says("explode:2", "choose from drop, dup");
         says("kill:0@3s", "`0` is not a target");
         says("kill@3s", "write `kill:leader@3s`");
         says("kill:leader@3", "`3` is not a duration");

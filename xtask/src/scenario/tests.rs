@@ -134,7 +134,7 @@ fn algorithms_are_known_as_people_write_them() {
         ),
         (
             "algorithm zab",
-            "there are paxos, multipaxos, raft, twophase, threephase; a scenario for one of your own is played by a test",
+            "choose from paxos, multipaxos, raft, twophase, threephase; a scenario for one of your own is played by a test",
         ),
         ("algorithm", "name one of paxos"),
         ("on raft", "write `on raft propose a X`"),

@@ -16,7 +16,9 @@ fn runs(flags: &str) -> Vec<Value> {
 fn every_kind_of_node_passes_and_replays_in_another_process() {
     for (flags, property) in [
         ("--algorithm paxos", "linearizability"),
-        ("--algorithm raft,multipaxos", "backup_restores"),
+        ("--algorithm raft,multipaxos", "linearizability"),
+        // Without faults of its own to cause, the operator takes backups.
+        ("--algorithm raft --faults kill,drop", "backup_restores"),
         ("--algorithm raft,multipaxos --groups 3", "equal_replicas"),
         ("--algorithm twophase,threephase", "exactly_once"),
         ("--algorithm twophase --shards 3", "strict_serializability"),
