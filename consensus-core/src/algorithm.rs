@@ -2,8 +2,8 @@
 //! run a protocol.
 
 use crate::{
-    Boot, Dependency, Epoch, Index, Invariants, Lsn, Members, NodeId, Protocol, RecoverError,
-    Timeouts,
+    Boot, Dependency, Effects, Epoch, Index, Invariants, Lsn, Members, NodeId, Protocol,
+    RecoverError, Timeouts,
     admission::{OwnDisk, Roster},
     contract::{
         atomic_commit::Unresolved,
@@ -15,6 +15,7 @@ use crate::{
     service::Service,
 };
 use alloc::{format, string::String, vec, vec::Vec};
+use bytes::Bytes;
 use core::{fmt, ops::RangeInclusive, time::Duration};
 
 /// The interface between a protocol and its application, which determines the workload and the
@@ -125,6 +126,28 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// default, if the protocol writes no such records.
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
         None
+    }
+
+    /// Accepts a request for a checkpoint of more than `bytes_min` bytes without logging it, so
+    /// that a [replicated](crate::replicated) disk can write it behind other records. Returns the
+    /// first two slices of the record's encoding. If the result is `None`, the default, the caller
+    /// passes the request to [`handle`](Protocol::handle).
+    #[doc(hidden)]
+    fn begin_checkpoint(
+        &mut self,
+        request: &Self::Request,
+        bytes_min: usize,
+    ) -> Option<[Bytes; 2]> {
+        let _ = (request, bytes_min);
+        None
+    }
+
+    /// Logs the checkpoint that [`begin_checkpoint`](Self::begin_checkpoint) accepted as one
+    /// record, and returns the rest of the record's encoding.
+    #[doc(hidden)]
+    fn end_checkpoint(&mut self, effects: &mut Effects<Self>) -> Bytes {
+        let _ = effects;
+        Bytes::new()
     }
 
     /// The log entries in a record, for tools that inspect a disk.

@@ -1,14 +1,15 @@
 //! Implements `Algorithm`: how test harnesses and tools configure and run two-phase commit.
 
-use crate::{Config, Options, Presumption, TwoPhase, TwoPhaseInvariants};
+use crate::{Config, Options, Presumption, TwoPhase, TwoPhaseInvariants, record};
 use alloc::{
     string::{String, ToString},
     vec,
     vec::Vec,
 };
+use bytes::Bytes;
 use consensus_core::{
-    Algorithm, Boot, Contract, Dependency, Lsn, Members, NodeId, Timeouts,
-    contract::atomic_commit::Unresolved,
+    Algorithm, Boot, Contract, Dependency, Effects, Lsn, Members, NodeId, Timeouts,
+    contract::atomic_commit::{Request, Unresolved},
     service::{atomic_commit::CommitService, locks::LockPolicy},
     sharded::CommitAlgorithm,
 };
@@ -83,6 +84,19 @@ impl Algorithm for TwoPhase {
             Some((state, at)) => Some((at.lsn()?, state.len() + commits)),
             None => Some((Lsn::ZERO, commits)),
         }
+    }
+
+    fn begin_checkpoint(&mut self, request: &Request, bytes_min: usize) -> Option<[Bytes; 2]> {
+        let Request::Checkpoint { state } = request else {
+            return None;
+        };
+        (state.len() > bytes_min && self.accept_checkpoint(state.clone()))
+            .then(|| [record::checkpoint_head(state.len()), state.clone()])
+    }
+
+    fn end_checkpoint(&mut self, effects: &mut Effects<Self>) -> Bytes {
+        self.log_checkpoint(effects);
+        record::checkpoint_tail(self.participant.open())
     }
 
     fn describe(&self) -> String {

@@ -90,9 +90,32 @@ impl TwoPhase {
 
     /// Logs the resource's state. The commits that it covers are never sent to the resource again.
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
+        if self.accept_checkpoint(state) {
+            self.log_checkpoint(effects);
+        }
+    }
+
+    /// Notes which commits `state` covers. Returns false, and drops `state`, if another checkpoint
+    /// is pending. That is safe: a checkpoint only shortens the log.
+    pub(crate) fn accept_checkpoint(&mut self, state: Bytes) -> bool {
         let participant = &mut self.participant;
+        if participant.pending_checkpoint.is_some() {
+            return false;
+        }
+        let done = participant.redo.iter().filter(|(_, effect)| effect.done);
+        let covered = done.map(|(order, _)| *order).collect();
+        participant.pending_checkpoint = Some((state, covered));
+        true
+    }
+
+    /// Logs the pending checkpoint. Commits since it was accepted are listed as open.
+    pub(crate) fn log_checkpoint(&mut self, effects: &mut Effects<Self>) {
+        let participant = &mut self.participant;
+        let Some((state, covered)) = participant.pending_checkpoint.take() else {
+            return;
+        };
         let redo = &mut participant.redo;
-        redo.retain(|effect| !effect.done);
+        redo.retain(|order, _| covered.binary_search(&order).is_err());
         participant
             .by_hand
             .retain(|_, order| redo.contains_key(order));
@@ -111,7 +134,7 @@ impl Participant {
         self.seen_aborts.remove(&transaction);
     }
 
-    fn open(&self) -> Vec<Transaction> {
+    pub(crate) fn open(&self) -> Vec<Transaction> {
         let open = self.redo.values();
         open.map(|effect| effect.transaction).collect()
     }

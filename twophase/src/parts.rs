@@ -31,6 +31,9 @@ pub(crate) struct Participant {
     /// The number of commits so far.
     pub(crate) commits: u64,
     pub(crate) checkpoint: Option<(Bytes, At)>,
+    /// A checkpoint that is not logged yet, and the sorted keys in `redo` of the commits that it
+    /// covers. It has no effect until it is logged.
+    pub(crate) pending_checkpoint: Option<(Bytes, Vec<u64>)>,
     /// Each coordinator's oldest live transaction. The coordinator has forgotten all older ones.
     pub(crate) oldest_live: BTreeMap<NodeId, Transaction>,
     /// Aborts that other nodes may have relied on while the coordinator was still collecting votes.
@@ -153,8 +156,8 @@ impl Redo {
         Some(effect)
     }
 
-    pub(crate) fn retain(&mut self, keep: impl Fn(&Effect) -> bool) {
-        self.effects.retain(|_, effect| keep(effect));
+    pub(crate) fn retain(&mut self, keep: impl Fn(u64, &Effect) -> bool) {
+        self.effects.retain(|order, effect| keep(*order, effect));
         self.bytes = self.effects.values().map(|effect| effect.redo.len()).sum();
     }
 

@@ -7,7 +7,7 @@ use crate::Presumption;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use consensus_core::{
-    Boot, NodeId, codec,
+    Boot, Field as _, NodeId, Wire as _, codec,
     contract::atomic_commit::{Outcome, Transaction},
 };
 
@@ -105,6 +105,23 @@ pub enum Record {
         /// Earlier commits that the state does not include yet.
         open: Vec<Transaction>,
     },
+}
+
+/// The encoding of a [`Record::Checkpoint`] up to the first byte of its state.
+pub(crate) fn checkpoint_head(state_bytes: usize) -> Bytes {
+    let (state, open, mut head) = (Bytes::new(), Vec::new(), Vec::new());
+    Record::Checkpoint { state, open }.encode(&mut head);
+    // The last two bytes are the lengths of the two empty fields.
+    head.truncate(head.len() - 2);
+    (state_bytes as u64).put(&mut head);
+    head.into()
+}
+
+/// The encoding of a [`Record::Checkpoint`] after its state.
+pub(crate) fn checkpoint_tail(open: Vec<Transaction>) -> Bytes {
+    let mut tail = Vec::new();
+    open.put(&mut tail);
+    tail.into()
 }
 
 pub(crate) use consensus_core::contract::atomic_commit::{

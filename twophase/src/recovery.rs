@@ -86,10 +86,11 @@ impl TwoPhase {
             Record::Seen { transaction } => {
                 self.participant.acknowledge_damage(transaction);
             }
-            Record::Checkpoint { state, open } => {
+            Record::Checkpoint { state, mut open } => {
                 let participant = &mut self.participant;
                 let redo = &mut participant.redo;
-                redo.retain(|effect| open.contains(&effect.transaction));
+                open.sort_unstable();
+                redo.retain(|_, effect| open.binary_search(&effect.transaction).is_ok());
                 let by_hand = &mut participant.by_hand;
                 by_hand.retain(|_, order| redo.contains_key(order));
                 self.participant.checkpoint = Some((state, At::new(lsn)));

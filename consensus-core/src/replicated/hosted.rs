@@ -3,9 +3,10 @@
 
 use super::{
     Message,
+    checkpoint::PendingCheckpoint,
     command::Command,
     host::{Host, LogAlgorithm},
-    part::Writing,
+    part::{Writing, unsplit_bytes_max},
     proposals::Proposals,
 };
 use crate::{
@@ -53,6 +54,13 @@ pub(super) struct Hosted<P: Protocol> {
     /// The last record queued for proposal, or recovered from the log.
     previous: Lsn,
     pub(super) proposals: Proposals,
+    /// The hosted node's next LSN when the newest background checkpoint began. The checkpoint covers
+    /// no record from there on.
+    checkpoint_began: Lsn,
+    /// The record of the newest background checkpoint, once the hosted node has logged it.
+    checkpoint_lsn: Option<Lsn>,
+    /// The part of that record's encoding that follows the state, until the record is queued.
+    checkpoint_tail: Bytes,
     waiting: VecDeque<(Lsn, Wait)>,
     /// The number of messages held at the end of the last batch.
     held: usize,
@@ -111,6 +119,9 @@ impl<P: Algorithm> Hosted<P> {
             unproposed: Vec::new(),
             previous: last,
             proposals: Proposals::default(),
+            checkpoint_began: Lsn::ZERO,
+            checkpoint_lsn: None,
+            checkpoint_tail: Bytes::new(),
             waiting: VecDeque::new(),
             held: 0,
             forced: last,
@@ -120,7 +131,39 @@ impl<P: Algorithm> Hosted<P> {
     }
 
     pub(super) fn handle(&mut self, now: Time, input: Input<P>) {
+        let bytes_min = unsplit_bytes_max(self.part);
+        if let Input::Request(request) = &input
+            && self.proposals.can_begin_checkpoint()
+            && let Some(slices) = self.protocol.begin_checkpoint(request, bytes_min)
+        {
+            self.proposals.checkpoint = Some(PendingCheckpoint::new(self.run, slices, self.part));
+            (self.checkpoint_began, self.checkpoint_lsn) = (self.last().next(), None);
+            return;
+        }
         self.protocol.handle(now, input, &mut self.effects);
+    }
+
+    /// As [`Algorithm::checkpoint`], but a background checkpoint has the LSN at which it began.
+    /// Reclaiming beyond that would rewrite the commits that overtook it.
+    pub(super) fn checkpoint(&self) -> Option<(Lsn, usize)> {
+        let (lsn, live) = self.protocol.checkpoint()?;
+        match self.checkpoint_lsn == Some(lsn) {
+            true => Some((self.checkpoint_began, live)),
+            false => Some((lsn, live)),
+        }
+    }
+
+    /// Has the hosted node log the pending checkpoint, once its state is proposed.
+    fn end_checkpoint(&mut self) {
+        if let Some(pending) = &self.proposals.checkpoint
+            && pending.is_finished()
+            && self.checkpoint_lsn.is_none()
+        {
+            self.checkpoint_tail = self.protocol.end_checkpoint(&mut self.effects);
+            self.checkpoint_lsn = Some(self.last());
+            let (tail, record) = (&self.checkpoint_tail, self.effects.records.last());
+            debug_assert!(record.is_some_and(|record| pending.encodes(tail, record)));
+        }
     }
 
     /// The last record that the hosted node has written, committed or not.
@@ -173,6 +216,7 @@ impl<P: Algorithm> Hosted<P> {
     ) -> Vec<Ask> {
         let mut asks = Vec::new();
         self.protocol.flush(now, &mut self.effects);
+        self.end_checkpoint();
         let first = self.effects.last.0 + 1 - self.effects.records.len() as u64;
         let records = self.effects.records.drain(..).zip(first..);
         self.unproposed
@@ -211,33 +255,54 @@ impl<P: Algorithm> Hosted<P> {
 
     /// Takes the proposals that flow control allows now.
     pub(super) fn propose(&mut self) -> Vec<Ask> {
-        let next = core::iter::from_fn(|| self.proposals.next());
+        let next = core::iter::from_fn(|| self.proposals.next(self.previous));
         next.map(Ask::Write).collect()
     }
 
     /// Queues all unproposed records for proposal.
     pub(super) fn write(&mut self) {
+        let is_checkpoint = |(lsn, _): &(Lsn, P::Record)| Some(*lsn) == self.checkpoint_lsn;
+        if let Some(place) = self.unproposed.iter().position(is_checkpoint) {
+            // The records before the checkpoint may still interrupt it.
+            self.queue_unproposed(place);
+            let tail = core::mem::take(&mut self.checkpoint_tail);
+            let pending = self.proposals.checkpoint.take();
+            if let Some(pending) = pending.filter(|pending| !pending.is_interrupted) {
+                let (lsn, _) = self.unproposed.remove(0);
+                self.queue(lsn, pending.proposed, tail);
+            }
+        }
+        self.queue_unproposed(self.unproposed.len());
+        self.waiting.push_back((self.previous, Wait::Committed));
+    }
+
+    /// Encodes and queues the first `count` unproposed records.
+    fn queue_unproposed(&mut self, count: usize) {
         // One buffer for all records, which is dropped once they are proposed.
-        let mut encoded = Vec::with_capacity(ENCODED_BYTES * self.unproposed.len());
+        let mut encoded = Vec::with_capacity(ENCODED_BYTES * count);
         let encode = |(lsn, record): (Lsn, P::Record)| {
             let start = encoded.len();
             record.encode(&mut encoded);
             (lsn, start..encoded.len())
         };
-        let records: Vec<_> = self.unproposed.drain(..).map(encode).collect();
+        let records: Vec<_> = self.unproposed.drain(..count).map(encode).collect();
         let encoded = Bytes::from(encoded);
         for (lsn, range) in records {
-            self.proposals.push(Writing {
-                run: self.run,
-                previous: self.previous,
-                lsn,
-                record: encoded.slice(range),
-                part: self.part,
-                at: 0,
-            });
-            self.previous = lsn;
+            self.queue(lsn, 0, encoded.slice(range));
         }
-        self.waiting.push_back((self.previous, Wait::Committed));
+    }
+
+    /// Queues a record's encoding, less the first `skipped` bytes.
+    fn queue(&mut self, lsn: Lsn, skipped: usize, record: Bytes) {
+        self.proposals.push(Writing {
+            run: self.run,
+            previous: core::mem::replace(&mut self.previous, lsn),
+            lsn,
+            record,
+            skipped,
+            part: self.part,
+            at: 0,
+        });
     }
 
     fn release(&self, before: Lsn) -> Ask {

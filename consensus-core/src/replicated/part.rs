@@ -35,23 +35,37 @@ pub(super) struct Writing {
     /// The preceding record.
     pub(super) previous: Lsn,
     pub(super) lsn: Lsn,
+    /// The record's encoding, less the first `skipped` bytes.
     pub(super) record: Bytes,
+    /// The bytes that were [proposed in the background](super::checkpoint).
+    pub(super) skipped: usize,
     /// Bytes per command if the record must be split.
     pub(super) part: usize,
     /// The bytes of the record that are in commands already.
     pub(super) at: usize,
 }
 
+/// The size of the largest record that is a single command, if larger ones are split into `part`
+/// bytes.
+///
+/// Hosts of the first release skip a [`Long::Part`], and thus every later record. So any record
+/// that they could write must still be a single command. The transport's largest message is eight
+/// parts, less a sixteenth of a part for the envelope.
+pub(super) const fn unsplit_bytes_max(part: usize) -> usize {
+    part.saturating_mul(8) - part / 16
+}
+
 impl Writing {
+    /// Whether the record takes several commands.
+    pub(super) const fn is_split(&self) -> bool {
+        self.skipped + self.record.len() > unsplit_bytes_max(self.part)
+    }
+
     /// The bytes of the record that the next command carries.
-    ///
-    /// Hosts of the first release skip a [`Long::Part`], and thus every later record. So any record
-    /// that they could write must still be a single command. The transport's largest message is
-    /// eight parts, less a sixteenth of a part for the envelope.
     pub(super) fn next_bytes(&self) -> usize {
-        match self.record.len() <= self.part.saturating_mul(8) - self.part / 16 {
-            true => self.record.len(),
-            false => self.part.min(self.record.len() - self.at),
+        match self.is_split() {
+            true => self.part.min(self.record.len() - self.at),
+            false => self.record.len(),
         }
     }
 
@@ -65,7 +79,7 @@ impl Writing {
         let (run, previous, lsn, at) = (self.run, self.previous, self.lsn, self.at);
         self.at += self.next_bytes();
         let (bytes, is_last) = (self.record.slice(at..self.at), self.is_complete());
-        if at == 0 && is_last {
+        if !self.is_split() {
             let command = Command::Write {
                 run,
                 previous,
@@ -78,7 +92,7 @@ impl Writing {
                 run,
                 previous,
                 lsn,
-                at: at as u64,
+                at: (self.skipped + at) as u64,
                 is_last,
                 bytes,
             };
@@ -86,7 +100,7 @@ impl Writing {
         }
         match is_last {
             true => (lsn, 0),
-            false => (previous, self.at),
+            false => (previous, self.skipped + self.at),
         }
     }
 }
@@ -121,6 +135,7 @@ mod tests {
             previous: Lsn(4),
             lsn: Lsn(5),
             record: alloc::vec![7; length].into(),
+            skipped: 0,
             part: 1 << 20,
             at: 0,
         };

@@ -311,11 +311,16 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let Role::Hosting(hosted) = &mut self.role else {
             return;
         };
+        // The pending checkpoint will release more, and rewriting the previous one would interrupt
+        // it.
+        if hosted.proposals.checkpoint.is_some() {
+            return;
+        }
         // Every commit after a checkpoint is live, and large checkpoints are far apart. Reclaiming
         // half of the log would rewrite the checkpoint and those commits again and again, so
         // reclaim exactly up to the checkpoint. If the log grows without a new checkpoint, as with
         // transactions that abort, fall back to the general rule.
-        if let Some((checkpoint, live)) = hosted.protocol.checkpoint()
+        if let Some((checkpoint, live)) = hosted.checkpoint()
             && growth::by_default(live) > 0
         {
             if self.log.lsn_at(0).is_some_and(|oldest| oldest < checkpoint) {

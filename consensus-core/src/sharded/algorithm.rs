@@ -72,7 +72,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
             },
             reclaim_every: chance(4..=64) as usize,
             compact_every: chance(1..=60) as usize,
-            snapshot_part: chance(4_096..=65_536) as usize,
+            // With the small parts, checkpoints are written in the background.
+            snapshot_part: match chance(4_096..=65_536) as usize {
+                bytes if bytes % 4 == 0 => 32 + bytes / 512,
+                bytes => bytes,
+            },
             #[cfg(feature = "faults")]
             fault: None,
         }

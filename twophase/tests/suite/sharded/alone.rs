@@ -24,8 +24,8 @@ pub(super) fn one_shard() -> ShardOptions {
 fn a_long_state_never_holds_the_disk_for_long() {
     const STATE: u64 = 32 << 20;
     let mut options = one_shard();
-    // Each MiB of the state is an entry, and the first snapshot has half of them.
-    options.compact_every = 20;
+    // The state takes 256 entries, and the first snapshot has over half of them.
+    options.compact_every = 160;
     options.group.keep_bytes = 0;
     let mut machine = Machine::start(&options, 1, Vec::new()).expect("an empty disk");
     let run = machine.run();
@@ -41,16 +41,16 @@ fn a_long_state_never_holds_the_disk_for_long() {
     }));
     let mut crashes = Vec::new();
     let mut room = Lsn::ZERO;
-    for step in 0..400 {
+    for step in 0..600 {
         machine.step();
         if machine.unsynced == 0 {
             crashes.push(machine.crashed());
         }
-        if step == 200 {
+        if step == 400 {
             assert!(machine.protocol.status()[0].records > 0, "not written");
             room = machine.gate.durable();
         }
-        if step >= 200 && step % 50 == 0 {
+        if step >= 400 && step % 50 == 0 {
             // The disk asks to reclaim space: that snapshot is rewritten, followed by a full one.
             machine.input(Input::Reclaim(room));
         }
@@ -64,7 +64,7 @@ fn a_long_state_never_holds_the_disk_for_long() {
     let restored = Machine::start(&options, 2, machine.crashed()).map(|mut again| again.restored());
     assert!(restored == Ok(state), "another state");
     // In the middle of a snapshot, or between its last piece and the group's record.
-    for disk in crashes.into_iter().step_by(7) {
+    for disk in crashes.into_iter().step_by(11) {
         let again = Machine::start(&options, 2, disk);
         again.expect("each prefix is a legal state").run();
     }

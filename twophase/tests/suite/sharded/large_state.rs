@@ -4,7 +4,7 @@
 use super::{ShardOptions, cluster::Cluster};
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm as _, Input, Lsn, NodeId, Wire as _,
+    Algorithm as _, Input, Lsn, NodeId, Protocol as _, Wire as _,
     kv::encode,
     sharded::store::{Operation, Outcome, Step, shard_of},
 };
@@ -49,7 +49,17 @@ struct Load {
 
 impl Load {
     fn new(seed: u64) -> Self {
+        Self::with_options(seed, ShardOptions::default())
+    }
+
+    /// Checkpoints are too large for one command, but values are not.
+    fn with_background_checkpoints() -> Self {
         let mut options = ShardOptions::default();
+        options.snapshot_part = VALUE_BYTES / 4;
+        Self::with_options(1, options)
+    }
+
+    fn with_options(seed: u64, mut options: ShardOptions) -> Self {
         // Only the size of the state spaces the checkpoints.
         options.store.checkpoint_every = KEYS_PER_SHARD;
         options.group.keep_bytes = 0;
@@ -138,7 +148,12 @@ impl Load {
 /// add another two thirds.
 #[test]
 fn the_state_is_written_once_per_checkpoint() {
-    let mut load = Load::new(1);
+    assert_written_once(Load::new(1), 4.5);
+    // A checkpoint is overtaken by as many bytes as it has.
+    assert_written_once(Load::with_background_checkpoints(), 5.5);
+}
+
+fn assert_written_once(mut load: Load, length_max: f64) {
     load.round(&[1, 2, 3], |_| {});
     let loaded = load.amplification();
     assert!(loaded < 1.1, "{loaded} while every write adds a key");
@@ -148,7 +163,7 @@ fn the_state_is_written_once_per_checkpoint() {
             assert!(amplification < 1.8, "{amplification} bytes per byte");
             // Two checkpoints and the commits between them take 3.5, and Raft releases records in
             // steps of 64 entries.
-            assert!(length < 4.5, "the log is {length} times the state");
+            assert!(length < length_max, "the log is {length} times the state");
         });
     }
 }
@@ -227,4 +242,66 @@ fn the_leader_of_a_large_shard_may_pause_for_longer() {
         !is_replaced
     };
     assert!(!keeps_host(1) && keeps_host(96));
+}
+
+/// Sent through the window of proposals, the checkpoint would delay a commit by eight round trips.
+#[test]
+fn commits_do_not_wait_for_a_checkpoint() {
+    const KEYS: usize = 32;
+    let mut load = Load::new(1);
+    let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
+    let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1)).take(KEYS);
+    let mut latencies = Vec::new();
+    for key in keys.cycle().take(4 * KEYS) {
+        let value = Bytes::from(vec![load.sequence as u8; 1 << 20]);
+        load.values.insert(key.clone(), value.clone());
+        let (steps, began) = (vec![Step::Put { key, value }], load.cluster.world.now());
+        load.call(&Operation::Transact { steps });
+        latencies.push(load.cluster.world.now().since(began));
+    }
+    latencies.sort();
+    assert!(
+        latencies[4 * KEYS - 1] <= 2 * latencies[2 * KEYS],
+        "{latencies:?}"
+    );
+
+    let (place, _) = load.cluster.hosts()[&NodeId(1)];
+    let host = load.cluster.world.protocol(NodeId(place as u16 + 1));
+    let status = host.expect("it is up").status().remove(0).node;
+    let uncovered = status.expect("it is the host").uncovered;
+    assert!(uncovered < 2 * KEYS, "no checkpoint was logged");
+    load.cluster.world.crash(place, None);
+    load.assert_values();
+}
+
+/// Appends reveal a commit that is lost or applied twice.
+#[test]
+fn a_host_may_fail_during_a_background_checkpoint() {
+    let mut load = Load::with_background_checkpoints();
+    let [journal, ..] = super::cluster::keys();
+    let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
+    let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1)).take(8);
+    let mut expected = Vec::new();
+    for (number, key) in keys.cycle().take(1_500).enumerate() {
+        let value = Bytes::from(vec![number as u8; VALUE_BYTES]);
+        load.values.insert(key.clone(), value.clone());
+        expected.push(number as u8);
+        let append = Step::Append {
+            key: journal.clone(),
+            value: value.slice(..1),
+        };
+        let steps = vec![Step::Put { key, value }, append];
+        let outcome = load.call(&Operation::Transact { steps });
+        assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
+        // A checkpoint begins after 64 commits and lasts for about eight.
+        if number % 67 == 66 {
+            let (place, _) = load.cluster.hosts()[&NodeId(1)];
+            load.cluster.world.crash(place, None);
+            load.cluster.pass(Duration::from_secs(2));
+            load.cluster.world.start(place).expect("its disk is intact");
+            load.cluster.pass(Duration::from_secs(1));
+        }
+    }
+    load.values.insert(journal, expected.into());
+    load.assert_values();
 }

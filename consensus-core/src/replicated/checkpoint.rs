@@ -1,0 +1,94 @@
+//! Writes a large checkpoint of the hosted node in the background.
+//!
+//! Records take effect in order, so every record behind a checkpoint would wait until the whole
+//! state is replicated. The host therefore proposes the state first, in parts between other
+//! records, and the hosted node logs the checkpoint only afterwards. The last part holds the rest of
+//! the record, and gives it its LSN. Until then the log is valid without the checkpoint.
+//!
+//! Replicas need no support for this: they keep the parts of an incomplete record while they apply
+//! single-command records. They keep the parts of only one record, however, so another split record
+//! *interrupts* the checkpoint, which is then written like any other record.
+
+use super::part::Long;
+use crate::{Boot, Lsn, Wire as _, log::Commands};
+use bytes::Bytes;
+
+/// Maximum bytes per part. Other records queue behind a part on the network and on the disks.
+const PART_BYTES_MAX: usize = 128 << 10;
+
+/// A checkpoint whose state is being proposed.
+#[derive(Clone, Debug)]
+pub(super) struct PendingCheckpoint {
+    run: Boot,
+    /// The start of the record's encoding, as [`Algorithm::begin_checkpoint`] returned it.
+    ///
+    /// [`Algorithm::begin_checkpoint`]: crate::Algorithm::begin_checkpoint
+    slices: [Bytes; 2],
+    part_bytes: usize,
+    /// The bytes of `slices` that are proposed.
+    pub(super) proposed: usize,
+    /// The bytes of other records that were proposed meanwhile, less one part for each part.
+    lag: usize,
+    pub(super) is_interrupted: bool,
+}
+
+impl PendingCheckpoint {
+    pub(super) fn new(run: Boot, slices: [Bytes; 2], part_bytes: usize) -> Self {
+        Self {
+            run,
+            slices,
+            part_bytes: part_bytes.min(PART_BYTES_MAX),
+            proposed: 0,
+            lag: 0,
+            is_interrupted: false,
+        }
+    }
+
+    /// Whether no further part will be proposed, so that the hosted node must log the checkpoint.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_interrupted || self.proposed == self.slices.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    /// Whether to propose a part now. One part is always in flight, and under load the checkpoint
+    /// gets as many bytes as the other records, so that it ends before the next one is due.
+    pub(super) fn is_due(&self, has_part_in_flight: bool) -> bool {
+        !self.is_finished() && (!has_part_in_flight || self.lag >= self.part_bytes)
+    }
+
+    /// Counts a proposal of other records.
+    pub(super) const fn overtaken_by(&mut self, bytes: usize) {
+        self.lag += bytes;
+    }
+
+    /// Encodes the next part. `previous` is the last record that was proposed.
+    pub(super) fn next_part(&mut self, previous: Lsn) -> Commands {
+        let [head, state] = &self.slices;
+        let mut bytes = match self.proposed.checked_sub(head.len()) {
+            Some(offset) => state.slice(offset..),
+            None => head.slice(self.proposed..),
+        };
+        bytes.truncate(self.part_bytes);
+        let at = self.proposed as u64;
+        self.proposed += bytes.len();
+        self.lag = self.lag.saturating_sub(self.part_bytes);
+        let mut commands = Commands::with_room(bytes.len() + super::proposals::ENVELOPE_BYTES);
+        let part = Long::Part {
+            run: self.run,
+            previous,
+            // Only the last part's LSN counts.
+            lsn: previous.next(),
+            at,
+            is_last: false,
+            bytes,
+        };
+        commands.push_with(|out| part.encode(out));
+        commands
+    }
+
+    /// Whether the slices and `tail` are the encoding of `record`.
+    pub(super) fn encodes(&self, tail: &[u8], record: &impl crate::Wire) -> bool {
+        let mut encoded = alloc::vec::Vec::new();
+        record.encode(&mut encoded);
+        encoded == [&self.slices[0], &self.slices[1], tail].concat()
+    }
+}
