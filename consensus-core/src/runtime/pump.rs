@@ -458,7 +458,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 .handle(now, Input::Unreachable(node), &mut self.effects);
         }
         self.receive(now, reads);
-        let from_earlier = self.requests.len();
+        let earlier_requests = self.requests.len();
         if let Application::Together(runner) = &mut self.application {
             self.inputs += runner.taken();
             runner.handle_calls(now);
@@ -466,7 +466,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.requests.append(runner.requests());
         }
         if !self.holds_requests() {
-            self.inputs += from_earlier;
+            self.inputs += earlier_requests;
             for request in self.requests.drain(..) {
                 self.protocol
                     .handle(now, Input::Request(request), &mut self.effects);

@@ -329,7 +329,7 @@ impl Writer {
         // average spans about as many write groups as the zeros would serve. With a shorter one,
         // every few small write groups would trigger it, and the whole log would be written twice.
         let ahead = self.options.zero_ahead;
-        // A single checkpoint must not disable it for long.
+        // Cap the sample, so that a single checkpoint does not disable zeroing for long.
         self.state.usual = (63 * self.state.usual + length.min(ahead / 16)) / 64;
         let pays = length.max(self.state.usual) < ahead / 128;
         let mut zeros_end = end;
