@@ -7,7 +7,7 @@
 //! | [`app`] | operations and responses, by contract |
 //! | [`recorder`] | results of all operations: latency from the intended start, throughput, timeline |
 //! | [`report`] | `report.json`, its schema |
-//! | [`baseline`] | baselines to compare them with |
+//! | [`baseline`] | an echo server and unreplicated stores, for comparison |
 //! | [`harness`] | runs a protocol in memory, in one process, in virtual time |
 //! | [`ready_made`] | the simulator for all algorithms, compiled once for `xtask` |
 //! | [`cost`] | the cost of a commit, counted exactly |
