@@ -16,7 +16,16 @@ impl WorkerPermit {
     /// Returns `None` if services could then occupy all worker threads.
     pub(super) fn enter() -> Option<Self> {
         let runtime = Handle::current();
-        let (id, threads) = (runtime.id(), runtime.metrics().num_workers());
+        let threads = match crate::platform::simulated() {
+            // A simulation has one thread, but must run the code of machines with more.
+            Some(process) => {
+                let mut random = [0];
+                process.fill_random(&mut random);
+                1 + usize::from(random[0] % 2)
+            }
+            None => runtime.metrics().num_workers(),
+        };
+        let id = runtime.id();
         let mut services = lock(&SERVICES);
         let others = services.iter().filter(|other| **other == id).count();
         if others + 1 >= threads {

@@ -314,8 +314,9 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
             };
             runner = back;
             // A duration of zero means that a test has paused the clock. The pool could then never
-            // detect a service that stalls it.
-            short_in_a_row = match !took.is_zero() && took <= SHORT {
+            // detect a service that stalls it. A simulation delays jobs in virtual time instead.
+            let is_timed = !took.is_zero() || crate::platform::simulated().is_some();
+            short_in_a_row = match is_timed && took <= SHORT {
                 true => short_in_a_row.saturating_add(1),
                 false => 0,
             };
