@@ -52,4 +52,13 @@ impl Host {
     pub fn metrics(&self) -> String {
         monitor::text(self.inner.observation(), &self.inner.node_context.durations)
     }
+
+    /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the feature
+    /// `monitor`.
+    ///
+    /// # Errors
+    /// A sentence with the reason why the host cannot serve clients.
+    pub fn readiness(&self) -> Result<(), String> {
+        self.inner.observation().is_ready()
+    }
 }

@@ -132,7 +132,7 @@ impl Observation {
 
     /// # Errors
     /// A sentence with the reason why the node cannot serve clients.
-    fn is_ready(&self) -> Result<(), String> {
+    pub(super) fn is_ready(&self) -> Result<(), String> {
         if self.replicas.is_empty() {
             return Err("no group runs".to_owned());
         }
@@ -248,6 +248,15 @@ impl<A: Runnable> RunningNode<A> {
     #[must_use]
     pub fn metrics(&self) -> String {
         text(Observation::one(&self.status_source), &self.durations)
+    }
+
+    /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the feature
+    /// `monitor`.
+    ///
+    /// # Errors
+    /// A sentence with the reason why the node cannot serve clients.
+    pub fn readiness(&self) -> Result<(), String> {
+        Observation::one(&self.status_source).is_ready()
     }
 }
 
