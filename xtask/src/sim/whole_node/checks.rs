@@ -1,20 +1,24 @@
 //! The checks at the end of a run: convergence, equal replicas, restore and recovery.
 
 use super::{
-    LIVENESS,
+    LIVENESS, POLL_INTERVAL,
     backups::{BackupFile, TakenBackup},
     clients::{self, History},
     cluster::{Cluster, setup_failed},
+    starter::Application,
     violation,
 };
 use bytes::Bytes;
 use consensus_core::{Contract, GroupId, NodeId, Time, Violation, Wire as _, kv};
-use net_quic::{Client, ClusterDir, backup::GroupsBackup, explain, recovery::Survivor};
+use net_quic::{
+    Client, ClusterDir,
+    backup::{Backup, GroupsBackup},
+    explain,
+    recovery::Survivor,
+};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until every member of every group has applied the same prefix of the log and knows the
 /// operator's membership, and compares their states.
@@ -43,10 +47,7 @@ pub(super) async fn replicas_converge(cluster: &Cluster) -> Result<(), Violation
             sleep(POLL_INTERVAL).await;
         }
         cluster.count_check("convergence", 1);
-        let comparisons = cluster.replicas.compare(group, &members)?;
-        if comparisons > 0 {
-            cluster.count_check("equal_replicas", comparisons);
-        }
+        cluster.replicas.compare(cluster, group, &members)?;
         // The operator's own check must never raise a false alarm.
         if let Ok(report) = operator.group(group).compare_checksums(LIVENESS).await {
             if !report.diverged().is_empty() {
@@ -83,6 +84,7 @@ pub(super) async fn backup_restores(
     let launcher = &cluster.launcher;
     let (restored, groups) = match &backup.file {
         BackupFile::Log(group, file) => {
+            let file = &Backup::verify(file.file()).map_err(|error| failed(&error))?;
             let restored = cluster.successor(None, |dir, at| {
                 launcher
                     .restore(file, dir, at)
@@ -136,7 +138,9 @@ pub(super) async fn cluster_recovers(
 ) -> Result<(), Violation> {
     const PROPERTY: &str = "recovery_keeps_writes";
     let launcher = &cluster.launcher;
-    if launcher.contract() != Contract::ReplicatedLog || !cluster.one_in(3) {
+    // A state on disk would need `recover_with_state`.
+    let is_on_disk = launcher.application() == Application::StateOnDisk;
+    if launcher.contract() != Contract::ReplicatedLog || is_on_disk || !cluster.one_in(3) {
         return Ok(());
     }
     let began = history.now(cluster);

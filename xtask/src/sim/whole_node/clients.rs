@@ -12,7 +12,7 @@ use consensus_core::{
     sim::{Chance, KeyValue, ListAppend, Transfers, Workload},
 };
 use futures_util::future::{join_all, try_join};
-use net_quic::{Client, HostAddress, Session, SessionError, SessionOptions};
+use net_quic::{Client, HostAddress, Role, Session, SessionError, SessionOptions};
 use std::{
     cell::{Cell, RefCell, RefMut},
     rc::Rc,
@@ -138,16 +138,32 @@ async fn write_large_values(
     client: &Client,
     end: Duration,
 ) -> Result<(), Violation> {
-    if cluster.launcher.contract() != Contract::ReplicatedLog || cluster.one_in(2) {
+    if cluster.launcher.contract() != Contract::ReplicatedLog
+        || !cluster.has_huge_values && cluster.one_in(2)
+    {
         return Ok(());
     }
     let pool = |group| client.group(group).session_pool(Duration::from_secs(2));
     let pools: Vec<_> = cluster.groups().into_iter().map(pool).collect();
     while cluster.world.elapsed() < end {
         let key = format!("large {}", cluster.random(1..=8));
-        let value = vec![b'x'; 256 << cluster.random(0..=7)];
-        let pool = &pools[cluster.pick(&cluster.groups()).0 as usize];
-        let _ = pool.call(kv::put(key.as_bytes(), &value)).await;
+        let bytes = match cluster.has_huge_values {
+            true => 32 << 10 << cluster.random(0..=4),
+            false => 256 << cluster.random(0..=7),
+        };
+        let put = kv::put(key.as_bytes(), &vec![b'x'; bytes]);
+        // Sometimes all groups at once, so that they compete for the links and the disk.
+        let (chosen, is_burst) = (cluster.pick(&cluster.groups()), cluster.one_in(8));
+        let targets = pools.iter().zip(cluster.groups());
+        let targets = targets.filter(|(_, group)| is_burst || *group == chosen);
+        let copies = if is_burst { 4 } else { 1 };
+        let targets = targets.flat_map(|(pool, _)| std::iter::repeat_n(pool, copies));
+        join_all(targets.map(|pool| pool.call(put.clone()))).await;
+        if is_burst {
+            // More responses than a connection holds at a time.
+            let get = kv::encode(&kv::Operation::Get { key: key.into() });
+            join_all((0..6).map(|_| pools[chosen.0 as usize].call(get.clone()))).await;
+        }
         sleep(Duration::from_millis(cluster.random(0..=400))).await;
     }
     Ok(())
@@ -175,6 +191,12 @@ impl User {
             // Sometimes long enough for an idle group to quiesce.
             let longest = if rng.one_in(1, 100) { 3000 } else { 2 * think };
             sleep(Duration::from_millis(rng.within(0..=longest))).await;
+            if rng.one_in(1, 200)
+                && let Ok(identity) = cluster.dir.identity(Role::Client)
+                && self.client.reload(&identity).is_ok()
+            {
+                cluster.count_procedure("reload a client");
+            }
             let Some(session) = &mut open else {
                 open = self.client.session_with(options).await.ok();
                 continue;
@@ -222,6 +244,14 @@ impl User {
         let is_log = self.cluster.launcher.contract() == Contract::ReplicatedLog;
         let is_read = matches!(kv::decode(body.clone()), Ok(kv::Operation::Get { .. }));
         if is_log && is_read && rng.one_in(1, 2) {
+            // Any node may be asked. Only one with `reads_anywhere` serves a read as a follower.
+            let node = self.cluster.pick(&self.cluster.members());
+            if rng.one_in(1, 2)
+                && let Ok(Answer::Done(result)) =
+                    self.client.read_at(node, body.clone(), RETRY_PAUSE).await
+            {
+                return Ok(result);
+            }
             return self.client.read(body, session.patience).await;
         }
         let call = session.call(body.clone());

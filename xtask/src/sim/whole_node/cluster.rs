@@ -1,18 +1,21 @@
 //! A simulated cluster as its operator knows it: the directory and each node's configuration.
 
-use super::{Settings, Tally, program::Launcher, replica::Replicas, violation};
-use consensus_core::{Contract, GroupId, NodeId, Violation};
+use super::{
+    Settings, Tally, databases::Databases, program::Launcher, replica::Replicas, violation,
+};
+use consensus_core::{Contract, DiskId, GroupId, NodeId, Violation};
 use net_quic::{Client, ClusterDir, explain, node::Joins, simulation::World};
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     error::Error,
     net::SocketAddr,
     ops::RangeInclusive,
     path::Path,
     rc::Rc,
+    time::Duration,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// The settings of a node that outlast a restart.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +30,9 @@ pub(super) enum Signal {
     /// Rereads the configuration file, as after `SIGHUP`.
     Reload,
     /// Stops one replica of a host for the given time.
-    RestartGroup(GroupId, std::time::Duration),
+    RestartGroup(GroupId, Duration),
+    /// Deletes one replica of a host, starts a joining one, and reports its disk ID.
+    ReplaceReplica(GroupId, oneshot::Sender<DiskId>),
 }
 
 pub(crate) struct Cluster {
@@ -49,7 +54,17 @@ pub(crate) struct Cluster {
     pub(super) bad_disk: Cell<Option<NodeId>>,
     /// The same node, if its disk is blank.
     pub(super) blank_disk: Cell<Option<NodeId>>,
+    /// The replicas that were replaced on their host.
+    pub(super) replaced: RefCell<BTreeSet<(GroupId, NodeId)>>,
+    /// What each node has last reported for `/readyz`.
+    pub(super) readiness: RefCell<BTreeMap<NodeId, Result<(), String>>>,
+    pub(super) faults_end: Cell<Duration>,
+    /// Whether the nodes' links are emulated, so that the operator can impair them.
+    pub(super) has_links: bool,
+    /// Whether clients write so much that the logs exceed their memory limit.
+    pub(super) has_huge_values: bool,
     pub(super) replicas: Replicas,
+    pub(super) databases: Databases,
     pub(super) tally: Rc<RefCell<Tally>>,
 }
 
@@ -67,23 +82,48 @@ impl Cluster {
         tally: Rc<RefCell<Tally>>,
     ) -> Result<Rc<Self>, Violation> {
         let (path, addresses) = place(world, 0, nodes);
+        let dir = ClusterDir::open_or_create(&path, &addresses).map_err(setup_failed)?;
+        let has_log = launcher.contract() == Contract::ReplicatedLog;
         let cluster = Self {
-            world: world.clone(),
-            launcher,
-            dir: ClusterDir::open_or_create(&path, &addresses).map_err(setup_failed)?,
-            path,
-            initial_members: (1..=nodes).map(NodeId).collect(),
             hosted: settings.groups,
             shards: settings.shards,
+            has_links: world.random(1..=3) == 1,
+            has_huge_values: has_log && world.random(1..=10) == 1,
+            ..Self::new(world, launcher, (dir, path), nodes, tally)
+        };
+        Ok(cluster.start(0))
+    }
+
+    /// A cluster of single-group nodes that has not been started.
+    fn new(
+        world: &World,
+        launcher: Rc<dyn Launcher>,
+        (dir, path): (ClusterDir, Box<Path>),
+        nodes: u16,
+        tally: Rc<RefCell<Tally>>,
+    ) -> Self {
+        Self {
+            world: world.clone(),
+            launcher,
+            dir,
+            path,
+            initial_members: (1..=nodes).map(NodeId).collect(),
+            hosted: None,
+            shards: None,
             nodes: RefCell::default(),
             signals: RefCell::default(),
             successors: Cell::new(0),
             bad_disk: Cell::new(None),
             blank_disk: Cell::new(None),
+            replaced: RefCell::default(),
+            readiness: RefCell::default(),
+            faults_end: Cell::default(),
+            has_links: false,
+            has_huge_values: false,
             replicas: Replicas::default(),
+            databases: Databases::default(),
             tally,
-        };
-        Ok(cluster.start(0))
+        }
     }
 
     /// Starts a new cluster, whose directory `create` makes at the given path and addresses. Its
@@ -97,22 +137,14 @@ impl Cluster {
         let generation = self.successors.get() + 1;
         self.successors.set(generation);
         // The same size, because the options may name quorum sizes.
-        let (path, addresses) = place(&self.world, generation, self.initial_members.len() as u16);
+        let nodes = self.initial_members.len() as u16;
+        let (path, addresses) = place(&self.world, generation, nodes);
+        let (launcher, tally) = (Rc::clone(&self.launcher), Rc::clone(&self.tally));
+        let dir = create(&path, &addresses)?;
         let cluster = Self {
-            world: self.world.clone(),
-            launcher: Rc::clone(&self.launcher),
-            dir: create(&path, &addresses)?,
-            path,
-            initial_members: self.initial_members.clone(),
             hosted,
             shards: self.shards,
-            nodes: RefCell::default(),
-            signals: RefCell::default(),
-            successors: Cell::new(0),
-            bad_disk: Cell::new(None),
-            blank_disk: Cell::new(None),
-            replicas: Replicas::default(),
-            tally: Rc::clone(&self.tally),
+            ..Self::new(&self.world, launcher, (dir, path), nodes, tally)
         };
         Ok(cluster.start(generation))
     }
@@ -234,6 +266,14 @@ impl Cluster {
 
     pub(super) fn count_check(&self, property: &'static str, count: u64) {
         *self.tally.borrow_mut().checks.entry(property).or_default() += count;
+    }
+
+    /// Fails the run at its end. For checks that run on a node.
+    pub(super) fn report(&self, property: &'static str, detail: String) {
+        self.world
+            .note(format_args!("{property} is violated: {detail}"));
+        let mut tally = self.tally.borrow_mut();
+        tally.violation.get_or_insert(violation(property, detail));
     }
 
     pub(super) fn count_procedure(&self, name: &'static str) {

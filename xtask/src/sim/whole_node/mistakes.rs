@@ -1,4 +1,4 @@
-//! Mistaken starts and damaged files, which a node must reject or survive.
+//! Mistaken starts, which a node must reject or survive.
 
 use super::cluster::{Cluster, NodeConfig};
 use consensus_core::{
@@ -7,10 +7,7 @@ use consensus_core::{
     service::replicated_log::Limits,
 };
 use net_quic::node::{Joins, Settings};
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::fs;
 
 /// Sometimes turns `settings` into a mistake, and describes it. `is_running` tells whether the node
 /// has already been started correctly.
@@ -70,43 +67,4 @@ pub(super) fn check_blank_disk_is_ignored(cluster: &Cluster, node: NodeId, statu
             "node {node} takes part with a blank disk"
         );
     }
-}
-
-/// Flips one bit of a random file in the data directory `data`.
-pub(super) fn flip_bit(cluster: &Cluster, data: &Path) -> io::Result<()> {
-    let mut files = Vec::new();
-    list_files(data, &mut files)?;
-    // Damage to the last write before a crash looks like a torn write, so no log can detect it.
-    // Only the two newest segments can hold a write that a later one has not confirmed.
-    for _ in 0..2 {
-        let is_segment = |file: &PathBuf| file.extension().is_some_and(|it| it == "wal");
-        if let Some(newest) = files.iter().rposition(is_segment) {
-            files.remove(newest);
-        }
-    }
-    let file = cluster.pick(&files.iter().collect::<Vec<_>>());
-    let mut bytes = fs::read(file)?;
-    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-    let offset = cluster.random(0..=used as u64) as usize;
-    bytes[offset] ^= 1 << cluster.random(0..=7);
-    cluster.world.note(format_args!(
-        "byte {offset} of {} is damaged",
-        file.display()
-    ));
-    fs::write(file, bytes)
-}
-
-/// Adds the files below `dir` that are not empty, in the order of their names.
-fn list_files(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
-    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
-    for path in paths {
-        match fs::metadata(&path)? {
-            metadata if metadata.is_dir() => list_files(&path, files)?,
-            metadata if metadata.len() > 0 => files.push(path),
-            _ => {}
-        }
-    }
-    Ok(())
 }

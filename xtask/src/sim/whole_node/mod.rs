@@ -9,10 +9,15 @@ mod checks;
 mod clients;
 mod cluster;
 mod config_file;
+mod damage;
+mod databases;
+mod groups;
 mod mistakes;
+mod monitoring;
 mod operator;
 mod program;
 mod replica;
+mod starter;
 
 pub(super) use program::{Launcher, launcher};
 
@@ -26,10 +31,21 @@ use consensus_core::{
 };
 use futures_util::future::{join, try_join};
 use net_quic::simulation::{Failure, Simulation, World};
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
+use operator::Operator;
+use starter::Application;
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    rc::Rc,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 /// The virtual time within which the cluster must do anything once the faults have ended.
 const LIVENESS: Duration = Duration::from_secs(90);
+
+/// The pause between two looks at a condition that must come true.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The faults that the operator causes. [`World::FAULTS`] lists the others.
 const OPERATOR_FAULTS: &[FaultKind] = {
@@ -71,6 +87,12 @@ struct Tally {
     unknown: u64,
     checks: BTreeMap<&'static str, u64>,
     procedures: BTreeMap<&'static str, u64>,
+    /// The first violation that a node's program has seen.
+    violation: Option<Violation>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs one seed. `launcher` creates the algorithm's side for a cluster of the given size.
@@ -97,7 +119,14 @@ pub(super) fn run(
         let (settings, tally) = (settings.clone(), Rc::clone(&tally));
         async move |world: World| {
             let cluster = Cluster::bootstrap(&world, launcher, nodes, &settings, tally)?;
-            scenario(&cluster, &settings, &faults).await
+            let result = scenario(&cluster, &settings, &faults).await;
+            // What a node has reported is the cause rather than the consequence.
+            cluster
+                .tally
+                .borrow_mut()
+                .violation
+                .take()
+                .map_or(result, Err)
         }
     };
     let simulation = Simulation::new(seed).with_planted_bug(settings.planted_bug);
@@ -166,22 +195,41 @@ async fn scenario(
     let duration = Duration::from_millis(settings.operations * world.random(20..=60));
     let (injected, caused): (Vec<_>, Vec<_>) =
         faults.iter().partition(|kind| World::FAULTS.contains(kind));
-    let load = join(
-        clients::run(cluster, &history, settings.operations, duration),
-        world.inject_random_faults(&injected, duration),
-    );
+    cluster.faults_end.set(world.elapsed() + duration);
+    let has_databases = cluster.launcher.application() == Application::Database;
+    let users = async {
+        match has_databases {
+            true => databases::run_clients(cluster, settings.operations, duration).await,
+            false => clients::run(cluster, &history, settings.operations, duration).await,
+        }
+    };
+    let load = join(users, world.inject_random_faults(&injected, duration));
     let load = async { load.await.0 };
-    let ((), backup) = try_join(load, operator::run(cluster, &history, &caused, duration)).await?;
+    let mut operator = Operator::new(cluster, &history);
+    let ((), backup) = try_join(load, operator.run(&caused, &injected)).await?;
     world.heal();
+    monitoring::nodes_become_ready(cluster).await?;
+    if has_databases {
+        return databases::check(cluster).await;
+    }
+    // A short-lived certificate may still expire, and the procedures below expect no faults.
+    let is_calm = !faults.contains(&FaultKind::Badcert);
+    if is_calm && cluster.groups().len() > 1 {
+        if cluster.may_lose_one() && cluster.one_in(3) {
+            groups::replace_a_replica(cluster, &operator).await?;
+        }
+        if cluster.one_in(4) {
+            groups::stop_one_while_another_writes(cluster).await?;
+        }
+    }
     clients::read_final_state(cluster, &history).await?;
     if cluster.launcher.contract() == Contract::ReplicatedLog {
         checks::replicas_converge(cluster).await?;
     }
     history.judge(cluster)?;
-    // A short-lived certificate may still expire, and the source must be the only node that fails.
-    let last_backup = match faults.contains(&FaultKind::Badcert) {
-        true => None,
-        false => backups::take_while_the_source_dies(cluster, &history).await?,
+    let last_backup = match is_calm {
+        true => backups::take_while_the_source_dies(cluster, &history).await?,
+        false => None,
     };
     for backup in backup.into_iter().chain(last_backup) {
         checks::backup_restores(cluster, &history, backup).await?;

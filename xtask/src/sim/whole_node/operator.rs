@@ -10,10 +10,10 @@ use super::{
     clients::History,
     cluster::{Cluster, NodeConfig, Signal, setup_failed},
     config_file::Edit,
-    mistakes, violation,
+    damage, violation,
 };
 use consensus_core::{
-    Contract, NodeId, Violation,
+    Contract, GroupId, NodeId, Violation,
     fault::{BadCertificate, Fault, FaultKind, Part, Target},
     platform,
     runtime::{ManageError, Management},
@@ -32,7 +32,7 @@ use tokio::time::{sleep, timeout};
 /// The timeout of one command.
 const COMMAND: Duration = Duration::from_secs(5);
 
-struct Operator<'a> {
+pub(super) struct Operator<'a> {
     cluster: &'a Rc<Cluster>,
     history: &'a History,
     /// When the faults end.
@@ -41,33 +41,79 @@ struct Operator<'a> {
     backup: Option<TakenBackup>,
 }
 
-/// Runs random procedures that cause faults of `kinds` for `duration`. Returns the last backup.
-pub(super) async fn run(
-    cluster: &Rc<Cluster>,
-    history: &History,
-    kinds: &[FaultKind],
-    duration: Duration,
-) -> Result<Option<TakenBackup>, Violation> {
-    let mut operator = Operator {
-        cluster,
-        history,
-        end: cluster.world.elapsed() + duration,
-        newest_node: NodeId(cluster.members().len() as u16),
-        backup: None,
-    };
-    loop {
-        sleep(Duration::from_millis(cluster.random(0..=2000))).await;
-        if cluster.world.elapsed() >= operator.end {
-            return Ok(operator.backup);
-        }
-        match kinds.is_empty() || cluster.one_in(5) {
-            true => operator.back_up().await?,
-            false => operator.cause(cluster.pick(kinds)).await?,
+impl<'a> Operator<'a> {
+    pub(super) fn new(cluster: &'a Rc<Cluster>, history: &'a History) -> Self {
+        Self {
+            cluster,
+            history,
+            end: cluster.faults_end.get(),
+            newest_node: NodeId(cluster.members().len() as u16),
+            backup: None,
         }
     }
-}
 
-impl Operator<'_> {
+    /// Until the faults end, runs random procedures that cause faults of `kinds`, and imitates some
+    /// of the `injected` kinds on emulated links. Returns the last backup.
+    pub(super) async fn run(
+        &mut self,
+        kinds: &[FaultKind],
+        injected: &[FaultKind],
+    ) -> Result<Option<TakenBackup>, Violation> {
+        let cluster = self.cluster;
+        loop {
+            sleep(Duration::from_millis(cluster.random(0..=2000))).await;
+            if cluster.world.elapsed() >= self.end {
+                return Ok(self.backup.take());
+            }
+            if cluster.has_links && cluster.one_in(3) {
+                self.impair_links(injected).await?;
+            }
+            match kinds.is_empty() || cluster.one_in(5) {
+                true => self.back_up().await?,
+                false => self.cause(cluster.pick(kinds)).await?,
+            }
+        }
+    }
+
+    /// Impairs a node's emulated links for a while, as `cluster --fault` does. The node clears them
+    /// itself when the faults end. Delays are left out, because they need a thread.
+    async fn impair_links(&self, kinds: &[FaultKind]) -> Result<(), Violation> {
+        let (cluster, members) = (self.cluster, self.cluster.members());
+        let (node, peer) = (cluster.pick(&members), cluster.pick(&members));
+        let command = |kind: &FaultKind| match kind {
+            FaultKind::Cut => Some(format!("cut {peer} {}", cluster.pick(&["", "in", "out"]))),
+            FaultKind::Isolate | FaultKind::Deaf | FaultKind::Mute => Some(kind.to_string()),
+            FaultKind::Drop => Some(format!("loss {} 20%", cluster.pick(&["", "clients"]))),
+            FaultKind::Dup => Some(format!("dup {peer} 0.5")),
+            _ => None,
+        };
+        let commands: Vec<_> = kinds.iter().filter_map(command).collect();
+        if commands.is_empty() {
+            return Ok(());
+        }
+        let (operator, command) = (
+            cluster.operator()?,
+            cluster.pick(&Vec::from_iter(&commands)),
+        );
+        if operator.link(node, command, COMMAND).await.is_ok() {
+            cluster.count_procedure("impair links");
+        }
+        sleep(Duration::from_millis(cluster.random(0..=1000))).await;
+        let remedies = [
+            "clear".to_owned(),
+            "heal".to_owned(),
+            format!("heal {peer}"),
+        ];
+        let _ = operator
+            .link(
+                node,
+                cluster.pick(&remedies.each_ref().map(String::as_str)),
+                COMMAND,
+            )
+            .await;
+        Ok(())
+    }
+
     async fn cause(&mut self, kind: FaultKind) -> Result<(), Violation> {
         let cluster = self.cluster;
         let (members, node) = (cluster.members(), cluster.pick(&cluster.members()));
@@ -139,9 +185,17 @@ impl Operator<'_> {
 
     /// Makes a membership change in every group, as `consensus-node members` does.
     async fn change(&self, name: &str, change: Change) -> Result<(), Violation> {
-        let groups = self.cluster.groups();
+        self.change_in(&self.cluster.groups(), name, change).await
+    }
+
+    pub(super) async fn change_in(
+        &self,
+        groups: &[GroupId],
+        name: &str,
+        change: Change,
+    ) -> Result<(), Violation> {
         let command = async |client| {
-            match every_group::ensure_in_each(&client, &groups, &change, COMMAND).await {
+            match every_group::ensure_in_each(&client, groups, &change, COMMAND).await {
                 // An interrupted attempt has already removed the node.
                 Err(error)
                     if matches!(change, Change::Remove(_))
@@ -207,13 +261,21 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Flips a bit in a file of a stopped node, lets the node run or fail for a while, and then
+    /// Damages a file of a stopped node, lets the node run or fail for a while, and then
     /// replaces its disk.
     async fn damage_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
         let machine = cluster.config(node).machine;
         world.stop(machine).await;
-        mistakes::flip_bit(cluster, &cluster.dir.data(node)).map_err(setup_failed)?;
+        let data = cluster.dir.data(node);
+        damage::inflict(cluster, &data).map_err(setup_failed)?;
+        if cluster.launcher.contract() == Contract::ReplicatedLog {
+            // `consensus-node recover` may reject a damaged disk, but must not panic on it.
+            let salvaged = cluster.launcher.salvage(&data, cluster.hosted.is_some());
+            let salvaged = salvaged.map_err(|error| net_quic::explain(&error));
+            world.note(format_args!("a recovery would take: {salvaged:?}"));
+            cluster.count_procedure("examine a damaged disk");
+        }
         self.run_with_bad_disk(node).await;
         self.rejoin(node).await
     }

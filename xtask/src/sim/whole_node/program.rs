@@ -1,50 +1,46 @@
 //! The program on a simulated machine: starts a node with freshly drawn settings and serves.
 //!
-//! This is the only part of a run that is generic over the algorithm.
+//! This and `starter` are the only parts of a run that are generic over the algorithm.
 
 use super::{
+    POLL_INTERVAL,
     cluster::{Cluster, Signal},
     mistakes,
+    monitoring::Scraper,
+    starter::{self, AnyReplica, Application, Starter},
 };
 use bench::ready_made;
 use consensus_core::{
-    Contract, Epoch, GroupId, Members, NodeId,
+    Contract, Epoch, GroupId, Index, Members, NodeId,
     fault::FaultKind,
-    runtime::{self, Placement, Runnable},
-    service::replicated_log,
+    runtime::{self, Leases, Placement, Runnable},
     sim::{self, Chance},
+    storage::wal,
 };
 use consensus_node::{
     Shipped,
     node::{Reloader, config::Config},
 };
 use futures_util::future::{LocalBoxFuture, select_all};
-use multipaxos::MultiPaxos;
 use net_quic::{
-    ClusterDir,
+    ClusterDir, LinkControl,
     backup::{Backup, GroupsBackup},
-    node::{
-        Host, Joins, LogProtocol, ReplicaNode, ReplicaSettings, RunningNode, Settings, StartError,
-    },
+    explain,
+    node::{self, Host, Joins, ReplicaSettings, Settings, StartError},
     recovery::{self, HostSurvivor, RecoveryError, Survivor},
     simulation::Node,
 };
-use raft::Raft;
-use std::{
-    any::Any, cell::Cell, error::Error, net::SocketAddr, ops::Deref, path::Path, rc::Rc,
-    time::Duration,
-};
+use std::{cell::Cell, error::Error, net::SocketAddr, path::Path, rc::Rc, time::Duration};
 use tokio::{
     sync::mpsc,
     time::{interval, timeout},
 };
 
-type Starting<'a, T> = LocalBoxFuture<'a, Result<T, StartError>>;
-
 /// Everything that a run needs of an algorithm.
 pub(crate) trait Launcher {
     fn name(&self) -> &'static str;
     fn contract(&self) -> Contract;
+    fn application(&self) -> Application;
     fn describe(&self) -> String;
     /// Whether the algorithm stays correct under this kind of fault.
     fn tolerates(&self, kind: FaultKind) -> bool;
@@ -61,6 +57,8 @@ pub(crate) trait Launcher {
     fn recover(&self, survivor: &Survivor, dir: &Path, at: &[SocketAddr]) -> NewCluster;
     fn restore_groups(&self, backup: &GroupsBackup, dir: &Path, at: &[SocketAddr]) -> NewCluster;
     fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError>;
+    /// The last entry of each group that a recovery could take from a disk that may be damaged.
+    fn salvage(&self, data: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError>;
     fn recover_groups(&self, hosts: &[HostSurvivor], dir: &Path, at: &[SocketAddr]) -> NewCluster;
 }
 
@@ -75,125 +73,14 @@ pub(crate) fn launcher<A: Runnable>(
     let members = Members::new((1..=nodes).map(NodeId)).expect("the flag allows 1 to 15 nodes");
     let mut options = A::draw(&members, &mut |range| rng.within(range));
     adjust(&mut options);
-    // Replicas with a state machine need `LogProtocol`, which only the concrete types have.
-    let with_store: [&dyn Any; 2] = [
-        &const { Starter::<Raft>::with_store() },
-        &const { Starter::<MultiPaxos>::with_store() },
-    ];
-    let with_store = with_store
-        .into_iter()
-        .find_map(|starter| starter.downcast_ref());
-    let with_store = with_store.copied().filter(|_| rng.one_in(2, 3));
+    let (application, starter) = starter::draw(rng);
     Rc::new(Program::<A> {
-        has_store: with_store.is_some(),
-        starter: with_store.unwrap_or(Starter::with_service()),
+        application,
+        starter,
         members,
         options,
         adjust: Box::new(adjust),
     })
-}
-
-/// A running replica of any kind.
-trait Replica<A: Runnable> {
-    fn node(&self) -> &RunningNode<A>;
-    fn wait(&mut self) -> LocalBoxFuture<'_, Result<(), runtime::NodeError>>;
-    fn shutdown(self: Box<Self>) -> LocalBoxFuture<'static, Result<(), runtime::NodeError>>;
-}
-
-impl<A: Runnable> Replica<A> for RunningNode<A> {
-    fn node(&self) -> &Self {
-        self
-    }
-    fn wait(&mut self) -> LocalBoxFuture<'_, Result<(), runtime::NodeError>> {
-        Box::pin(self.wait())
-    }
-    fn shutdown(self: Box<Self>) -> LocalBoxFuture<'static, Result<(), runtime::NodeError>> {
-        Box::pin((*self).shutdown())
-    }
-}
-
-impl<A: LogProtocol> Replica<A> for ReplicaNode<A> {
-    fn node(&self) -> &RunningNode<A> {
-        Deref::deref(self)
-    }
-    fn wait(&mut self) -> LocalBoxFuture<'_, Result<(), runtime::NodeError>> {
-        Box::pin(self.wait())
-    }
-    fn shutdown(self: Box<Self>) -> LocalBoxFuture<'static, Result<(), runtime::NodeError>> {
-        Box::pin((*self).shutdown())
-    }
-}
-
-type AnyReplica<A> = Box<dyn Replica<A>>;
-type StartHosted<A> =
-    for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> Starting<'a, AnyReplica<A>>;
-
-/// The functions that start a replica, on its own or on a host.
-struct Starter<A: Runnable> {
-    single: fn(&Cluster, Settings<A>) -> Starting<'_, AnyReplica<A>>,
-    hosted: StartHosted<A>,
-}
-
-impl<A: Runnable> Clone for Starter<A> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<A: Runnable> Copy for Starter<A> {}
-
-impl<A: Runnable> Starter<A> {
-    /// The algorithm's built-in service, which `consensus-node` runs.
-    const fn with_service() -> Self {
-        Self {
-            single: |cluster, settings| {
-                Box::pin(async {
-                    let node = ready_made::start(settings).await?;
-                    cluster.dir.keep_renewed(&node);
-                    Ok(Box::new(node) as _)
-                })
-            },
-            hosted: |_, host, settings| {
-                if const { !ready_made::is_hosted::<A>() } {
-                    unreachable!("only replicated logs have groups");
-                } else {
-                    Box::pin(async {
-                        Ok(Box::new(ready_made::start_replica(host, settings).await?) as _)
-                    })
-                }
-            },
-        }
-    }
-}
-
-impl<A: LogProtocol> Starter<A> {
-    /// A state machine, as a user's program runs it.
-    const fn with_store() -> Self {
-        Self {
-            single: |cluster, settings| {
-                let store = cluster.replicas.new_store(GroupId(0), settings.node);
-                let limits = draw_log_limits(cluster, settings.node, GroupId(0));
-                let started = cluster.dir.start_with(settings, limits, store);
-                Box::pin(async { Ok(Box::new(started.await?) as _) })
-            },
-            hosted: |cluster, host, settings| {
-                let store = cluster.replicas.new_store(settings.group, host.id());
-                let limits = draw_log_limits(cluster, host.id(), settings.group);
-                let started = host.start_replica(settings, limits, store);
-                Box::pin(async { Ok(Box::new(started.await?) as _) })
-            },
-        }
-    }
-}
-
-fn draw_log_limits(cluster: &Cluster, node: NodeId, group: GroupId) -> replicated_log::Limits {
-    let mut limits = replicated_log::Limits {
-        snapshot_bytes: 512 << cluster.random(0..=7),
-        snapshot_growth_percent: cluster.pick(&[0, 50]),
-        ..cluster.dir.log_limits()
-    };
-    mistakes::change_limits(cluster, node, group, &mut limits);
-    limits
 }
 
 fn draw_runtime(cluster: &Cluster, options: &mut runtime::Options) {
@@ -218,7 +105,7 @@ type Adjust<Options> = Box<dyn Fn(&mut Options)>;
 
 struct Program<A: Runnable> {
     starter: Starter<A>,
-    has_store: bool,
+    application: Application,
     members: Members,
     options: A::Options,
     adjust: Adjust<A::Options>,
@@ -250,14 +137,16 @@ impl<A: Runnable> Program<A> {
         &self,
         cluster: &Cluster,
         node: NodeId,
+        link: Option<LinkControl>,
     ) -> Result<(Option<Host>, Vec<AnyReplica<A>>), StartError> {
-        let settings = self.settings(cluster, node)?;
+        let mut settings = self.settings(cluster, node)?;
+        settings.link = link;
         if cluster.hosted.is_none() {
             return Ok((None, vec![(self.starter.single)(cluster, settings).await?]));
         }
         let mut host = cluster.dir.host_settings(node)?;
         (host.nodes, host.listen) = (cluster.addresses(), settings.listen);
-        host.limits = settings.limits;
+        (host.limits, host.link) = (settings.limits, settings.link);
         let host = cluster.dir.start_host(host).await?;
         let mut replicas = Vec::new();
         for group in cluster.groups() {
@@ -273,7 +162,8 @@ impl<A: Runnable> Program<A> {
         group: GroupId,
     ) -> Result<AnyReplica<A>, StartError> {
         let mut settings = ReplicaSettings::new(group, self.members.iter());
-        settings.joins = cluster.config(host.id()).joins != Joins::Founds;
+        settings.joins = cluster.config(host.id()).joins != Joins::Founds
+            || cluster.replaced.borrow().contains(&(group, host.id()));
         settings.protocol = self.draw_options(cluster);
         draw_runtime(cluster, &mut settings.runtime);
         (self.starter.hosted)(cluster, host, settings).await
@@ -303,6 +193,37 @@ impl<A: Runnable> Program<A> {
         Ok(())
     }
 
+    /// Examines the data directory as `consensus-node wal` and `node --check` do. They must accept
+    /// whatever a crash has left.
+    fn check_offline(&self, cluster: &Cluster, id: NodeId) {
+        let check = || -> Result<(), Box<dyn Error>> {
+            let mut log = wal::inspect(&cluster.dir.data(id))?;
+            cluster.world.note(format_args!("the log:\n{log}"));
+            log.problem.take().map_or(Ok(()), Err)?;
+            // A node that has joined does not count itself among the initial members.
+            let is_initial = cluster.config(id).joins == Joins::Founds;
+            let members = self.members.iter().filter(|node| is_initial || *node != id);
+            let (members, options) = (&Members::new(members)?, &self.options);
+            // The same holds for a replaced replica, so its group would need another list.
+            let mut groups = node::stored_groups(&log)?;
+            groups.retain(|group| !cluster.replaced.borrow().contains(&(*group, id)));
+            node::check_stored::<A>(&log, groups, members, options)?;
+            let stored = node::stored_members::<A>(&log, GroupId(0), members, options);
+            match stored.is_none() && A::CONTRACT == Contract::ReplicatedLog {
+                true => Err("the membership cannot be read".into()),
+                false => Ok(()),
+            }
+        };
+        match check() {
+            Ok(()) => cluster.count_check("offline_check_passes", 1),
+            Err(_) if cluster.bad_disk.get() == Some(id) => {}
+            Err(error) => {
+                let detail = format!("node {id}: {}", explain(&*error));
+                cluster.report("offline_check_passes", detail);
+            }
+        }
+    }
+
     async fn run(
         &self,
         cluster: &Cluster,
@@ -312,7 +233,27 @@ impl<A: Runnable> Program<A> {
         let file = cluster.config_file(id);
         let mut reloader = Reloader::new(&file, Config::read(&file)?);
         self.start_wrongly(cluster, id, false).await?;
-        let (host, mut replicas) = self.start(cluster, id).await?;
+        if cluster.bad_disk.get() == Some(id) || cluster.one_in(3) {
+            self.check_offline(cluster, id);
+        }
+        let link = cluster
+            .has_links
+            .then(|| LinkControl::new(cluster.random(0..=u64::MAX)));
+        let (host, mut replicas) = match self.start(cluster, id, link.clone()).await {
+            Err(StartError::ForeignState { .. })
+                if cluster.replicas.delete_foreign_states(cluster, id) =>
+            {
+                cluster.count_check("foreign_state_rejected", 1);
+                return Ok(());
+            }
+            started => started?,
+        };
+        if cluster.has_huge_values {
+            // The node raises this to its minimum.
+            replicas
+                .iter()
+                .for_each(|replica| replica.node().set_log_memory(0));
+        }
         if let Err(accepted) = self.start_wrongly(cluster, id, true).await {
             // This is correct only if the first node has failed and released the directory.
             let stopped = timeout(Duration::from_secs(10), replicas[0].wait()).await;
@@ -323,7 +264,7 @@ impl<A: Runnable> Program<A> {
         let leads = Rc::new(Cell::new(None));
         let reported = Rc::clone(&leads);
         process.report_leadership(move || reported.get());
-        let mut polls = interval(Duration::from_millis(100));
+        let (mut polls, mut scraper) = (interval(POLL_INTERVAL), Scraper::default());
         loop {
             let signal = tokio::select! {
                 (stopped, ..) = select_all(replicas.iter_mut().map(|replica| replica.wait())) => {
@@ -338,6 +279,21 @@ impl<A: Runnable> Program<A> {
             mistakes::check_blank_disk_is_ignored(cluster, id, &status);
             let epoch = status.log.map_or(Epoch::ZERO, |log| log.epoch);
             leads.set((status.leader == Some(id)).then_some(epoch));
+            let (host, first) = (host.as_ref(), replicas[0].node());
+            let readiness = host.map_or_else(|| first.readiness(), Host::readiness);
+            cluster.readiness.borrow_mut().insert(id, readiness);
+            if cluster.one_in(30) {
+                scraper.scrape(
+                    cluster,
+                    id,
+                    &host.map_or_else(|| first.metrics(), Host::metrics),
+                );
+            }
+            if let Some(link) = &link
+                && cluster.world.elapsed() >= cluster.faults_end.get()
+            {
+                link.command("clear")?;
+            }
             match signal {
                 None => {}
                 Some(Signal::Reload) => {
@@ -345,14 +301,28 @@ impl<A: Runnable> Program<A> {
                     let replicas: Vec<_> = cluster.groups().into_iter().zip(nodes).collect();
                     reloader.reload::<Shipped, A>(&replicas).await;
                     cluster.count_procedure("reload");
+                    // Timeouts with which this node could have started.
+                    let options = self.draw_options(cluster);
+                    if first.set_timeouts(&options, Leases::Possible).is_ok() {
+                        cluster.count_procedure("set timeouts");
+                    }
                 }
                 Some(Signal::RestartGroup(group, after)) => {
-                    if let Some(host) = &host {
-                        let index = group.0 as usize;
-                        replicas.remove(index).shutdown().await?;
-                        tokio::time::sleep(after).await;
-                        replicas.insert(index, self.start_hosted(cluster, host, group).await?);
-                    }
+                    let (host, index) = (host.ok_or("not a host")?, group.0 as usize);
+                    replicas.remove(index).shutdown().await?;
+                    tokio::time::sleep(after).await;
+                    replicas.insert(index, self.start_hosted(cluster, host, group).await?);
+                    // The group's counters start again.
+                    scraper = Scraper::default();
+                }
+                Some(Signal::ReplaceReplica(group, disk)) => {
+                    let (host, index) = (host.ok_or("not a host")?, group.0 as usize);
+                    host.remove(group).await?;
+                    cluster.replicas.delete_state(group, id);
+                    cluster.replaced.borrow_mut().insert((group, id));
+                    replicas[index] = self.start_hosted(cluster, host, group).await?;
+                    let _ = disk.send(replicas[index].node().disk());
+                    scraper = Scraper::default();
                 }
             }
         }
@@ -373,13 +343,12 @@ impl<A: Runnable> Launcher for Program<A> {
         A::CONTRACT
     }
 
+    fn application(&self) -> Application {
+        self.application
+    }
+
     fn describe(&self) -> String {
-        let application = if self.has_store {
-            "state machine"
-        } else {
-            "built-in service"
-        };
-        format!("{application}, {:?}", self.options)
+        format!("{:?}, {:?}", self.application, self.options)
     }
 
     fn tolerates(&self, kind: FaultKind) -> bool {
@@ -425,6 +394,14 @@ impl<A: Runnable> Launcher for Program<A> {
 
     fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError> {
         HostSurvivor::read::<A>(data)
+    }
+
+    fn salvage(&self, data: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError> {
+        let survivors = match is_host {
+            true => HostSurvivor::best(&[HostSurvivor::read_damaged::<A>(data)?])?,
+            false => vec![Survivor::read_damaged::<A>(data)?],
+        };
+        Ok(survivors.iter().map(Survivor::last).collect())
     }
 
     fn recover_groups(&self, hosts: &[HostSurvivor], dir: &Path, at: &[SocketAddr]) -> NewCluster {

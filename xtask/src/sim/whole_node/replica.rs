@@ -1,123 +1,285 @@
 //! The key-value store of a simulated replica, which compares itself with the other replicas.
 
-use super::violation;
+use super::{cluster::Cluster, lock, starter::Application, violation};
 use bytes::Bytes;
 use consensus_core::{
-    GroupId, Index, NodeId, StateMachine, Violation, kv::store::KeyValue,
-    service::checksum::Checksum,
+    DiskId, Epoch, GroupId, Index, NodeId, OnDisk, StateMachine, Violation, kv::store::KeyValue,
+    runtime::Shared, service::checksum::Checksum, storage::wal,
 };
+use net_quic::node::{LogProtocol, ReplicaNode};
 use std::{
     cell::RefCell,
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    future::ready,
+    iter::{Chain, Once, once},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// The command of `keep_time`. It leaves the data unchanged.
+const TICK: &[u8] = &[0xff];
 
-/// The commands and results that the replicas of a group have applied.
+/// What the replicas of a group have done.
 #[derive(Default)]
-struct AppliedLog {
-    /// A hash of the command and its result at each index, and the node that applied it first.
-    entries: BTreeMap<Index, (u64, NodeId)>,
+struct GroupHistory {
+    /// A hash of the command at each index, its result, and the node that applied it first.
+    entries: BTreeMap<Index, (u64, Bytes, NodeId)>,
+    /// The node that ran the leader's task in each epoch.
+    leaders: BTreeMap<Epoch, NodeId>,
     comparisons: u64,
-    divergence: Option<String>,
+    violation: Option<Violation>,
 }
 
-type SharedData = Arc<Mutex<KeyValue>>;
+impl GroupHistory {
+    fn report(&mut self, property: &'static str, detail: String) {
+        self.violation.get_or_insert(violation(property, detail));
+    }
+}
+
+#[derive(Clone, Default)]
+struct State {
+    data: KeyValue,
+    applied: Index,
+}
+
+/// A state on disk. It outlives its process.
+#[derive(Default)]
+struct StateFile {
+    /// As of the last batch.
+    written: State,
+    /// As of the last `make_durable`.
+    durable: State,
+    /// The owner, and the disk of the node that stored it.
+    owner: Option<(String, Option<DiskId>)>,
+}
+
+impl StateFile {
+    fn is_foreign(&self, disk: Option<DiskId>) -> bool {
+        self.owner.as_ref().is_some_and(|(_, owner)| *owner != disk)
+    }
+}
 
 pub(super) struct Store {
     node: NodeId,
-    data: SharedData,
-    last_applied: Index,
-    log: Arc<Mutex<AppliedLog>>,
+    disk: Option<DiskId>,
+    /// `Shared` needs a state that is `Sync`.
+    state: Mutex<State>,
+    /// `None` for a state in memory.
+    file: Option<Arc<Mutex<StateFile>>>,
+    history: Arc<Mutex<GroupHistory>>,
 }
 
 impl StateMachine for Store {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        let result = lock(&self.data).apply(index, command);
-        let hash = consensus_core::digest(&(command, &result));
-        let mut log = lock(&self.log);
-        let (first_hash, first_node) = *log.entries.entry(index).or_insert((hash, self.node));
-        log.comparisons += 1;
-        let (node, last) = (self.node, std::mem::replace(&mut self.last_applied, index));
-        if index <= last {
-            log.divergence
-                .get_or_insert(format!("node {node} applies {index} after {last}"));
-        } else if hash != first_hash {
-            log.divergence.get_or_insert(format!(
-                "nodes {first_node} and {node} have different commands or results at index {index}"
-            ));
+        let (node, mut state, mut history) = (self.node, lock(&self.state), lock(&self.history));
+        let result = match command {
+            TICK => Bytes::new(),
+            _ => state.data.apply(index, command),
+        };
+        let this = (consensus_core::digest(&command), result.clone(), node);
+        let first = history.entries.entry(index).or_insert(this.clone()).clone();
+        history.comparisons += 1;
+        let last = std::mem::replace(&mut state.applied, index);
+        if self
+            .file
+            .iter()
+            .any(|file| lock(file).is_foreign(self.disk))
+        {
+            let detail = format!("node {node} applies {index} to the state of another log");
+            history.report("foreign_state_rejected", detail);
+        } else if index <= last {
+            let detail = format!("node {node} applies {index} after {last}");
+            history.report("equal_replicas", detail);
+        } else if (this.0, this.1) != (first.0, first.1) {
+            let first = first.2;
+            let detail = format!("nodes {first} and {node} differ in command or result at {index}");
+            history.report("equal_replicas", detail);
         }
         result
     }
 
+    fn end_batch(&mut self) {
+        if let Some(file) = &self.file {
+            lock(file).written = lock(&self.state).clone();
+        }
+    }
+
+    fn applied(&self) -> Index {
+        let applied = self.file.as_ref().map(|_| lock(&self.state).applied);
+        applied.unwrap_or(Index::ZERO)
+    }
+
+    fn applied_result(&self, index: Index) -> Option<Bytes> {
+        Some(lock(&self.history).entries.get(&index)?.1.clone())
+    }
+
+    fn make_durable(&mut self) -> Option<Index> {
+        let mut file = lock(self.file.as_ref()?);
+        file.durable = file.written.clone();
+        Some(file.durable.applied)
+    }
+
+    fn on_disk(&self) -> Option<OnDisk> {
+        let owner = lock(self.file.as_ref()?).owner.clone();
+        Some(OnDisk::new("the state", owner.map(|(owner, _)| owner)))
+    }
+
+    fn set_owner(&mut self, owner: &str) {
+        if let Some(file) = &self.file {
+            lock(file).owner = Some((owner.to_owned(), self.disk));
+        }
+    }
+
     fn is_read(&self, body: &[u8]) -> bool {
-        lock(&self.data).is_read(body)
+        lock(&self.state).data.is_read(body)
     }
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        lock(&self.data).read(applied, query)
+        lock(&self.state).data.read(applied, query)
     }
 
     fn checksum(&self) -> Option<Checksum> {
-        lock(&self.data).checksum()
+        lock(&self.state).data.checksum()
     }
 
-    type Snapshot = <KeyValue as StateMachine>::Snapshot;
+    type Snapshot = Chain<Once<Bytes>, <KeyValue as StateMachine>::Snapshot>;
 
     fn snapshot(&self) -> Self::Snapshot {
-        lock(&self.data).snapshot()
+        let state = lock(&self.state);
+        once(Bytes::copy_from_slice(&state.applied.0.to_le_bytes())).chain(state.data.snapshot())
     }
 
-    fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
-        lock(&self.data).restore(chunks)
+    fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
+        let applied = chunks.next().and_then(|chunk| chunk[..].try_into().ok());
+        let mut state = lock(&self.state);
+        state.applied = Index(u64::from_le_bytes(applied.ok_or("no applied index")?));
+        state.data.restore(chunks)?;
+        drop(state);
+        self.end_batch();
+        Ok(())
     }
 }
+
+type Replica = (GroupId, NodeId);
 
 /// The stores of all replicas in a cluster.
 #[derive(Default)]
 pub(super) struct Replicas {
-    logs: RefCell<BTreeMap<GroupId, Arc<Mutex<AppliedLog>>>>,
+    histories: RefCell<BTreeMap<GroupId, Arc<Mutex<GroupHistory>>>>,
     /// The store of each replica's latest start.
-    stores: RefCell<BTreeMap<(GroupId, NodeId), SharedData>>,
+    stores: RefCell<BTreeMap<Replica, Shared<Store>>>,
+    files: RefCell<BTreeMap<Replica, Arc<Mutex<StateFile>>>>,
+}
+
+fn disk_of(cluster: &Cluster, node: NodeId) -> Option<DiskId> {
+    Some(wal::whose(&cluster.dir.data(node)).ok()?.1)
 }
 
 impl Replicas {
-    /// An empty store for a replica that is starting.
-    pub(super) fn new_store(&self, group: GroupId, node: NodeId) -> Store {
-        let data = SharedData::default();
-        self.stores
-            .borrow_mut()
-            .insert((group, node), Arc::clone(&data));
-        Store {
+    fn history(&self, group: GroupId) -> Arc<Mutex<GroupHistory>> {
+        Arc::clone(self.histories.borrow_mut().entry(group).or_default())
+    }
+
+    /// The store of a replica that is starting. A state on disk is kept even if the node's disk
+    /// was replaced, and may have rolled back as in a power failure.
+    pub(super) fn open(&self, cluster: &Cluster, group: GroupId, node: NodeId) -> Shared<Store> {
+        let is_on_disk = cluster.launcher.application() == Application::StateOnDisk;
+        let mut files = self.files.borrow_mut();
+        let file = is_on_disk.then(|| Arc::clone(files.entry((group, node)).or_default()));
+        let state = file.as_ref().map(|file| {
+            let mut file = lock(file);
+            if cluster.one_in(2) {
+                file.written = file.durable.clone();
+            }
+            file.written.clone()
+        });
+        let store = Shared::new(Store {
             node,
-            data,
-            last_applied: Index::ZERO,
-            log: Arc::clone(self.logs.borrow_mut().entry(group).or_default()),
+            disk: disk_of(cluster, node),
+            state: Mutex::new(state.unwrap_or_default()),
+            file,
+            history: self.history(group),
+        });
+        let mut stores = self.stores.borrow_mut();
+        stores.insert((group, node), store.clone());
+        store
+    }
+
+    /// Deletes the states of `node` that belong to an earlier disk. Returns whether there was one.
+    pub(super) fn delete_foreign_states(&self, cluster: &Cluster, node: NodeId) -> bool {
+        let (disk, mut files) = (disk_of(cluster, node), self.files.borrow_mut());
+        let before = files.len();
+        files.retain(|(_, owner), file| *owner != node || !lock(file).is_foreign(disk));
+        files.len() < before
+    }
+
+    pub(super) fn delete_state(&self, group: GroupId, node: NodeId) {
+        self.files.borrow_mut().remove(&(group, node));
+    }
+
+    /// Starts an application's background tasks, which must run on one node per epoch.
+    pub(super) fn start_leader_tasks<A: LogProtocol>(
+        &self,
+        cluster: &Cluster,
+        group: GroupId,
+        replica: &ReplicaNode<A>,
+    ) {
+        const PROPERTY: &str = "one_leader_task";
+        let (node, history) = (replica.id(), self.history(group));
+        tokio::task::spawn_local(replica.while_leading(move |epoch| {
+            let mut history = lock(&history);
+            if let Some(first) = history.leaders.insert(epoch, node) {
+                history.report(PROPERTY, format!("nodes {first} and {node} lead {epoch:?}"));
+            }
+            ready(())
+        }));
+        // Not always, because a group that keeps time never quiesces.
+        if cluster.one_in(4) {
+            let history = self.history(group);
+            let started = replica.keep_time(Duration::from_millis(700), move |tick| {
+                let mut history = lock(&history);
+                if history
+                    .leaders
+                    .get(&tick.epoch)
+                    .is_some_and(|leader| *leader != node)
+                {
+                    history.report(PROPERTY, format!("node {node} sends {tick:?}"));
+                }
+                TICK.into()
+            });
+            started.expect("the interval is valid, and random numbers are simulated");
         }
     }
 
     /// Checks that no two replicas of `group` ever applied different commands at one index, and
-    /// that `nodes`, which have converged, hold equal data. Returns the number of comparisons.
-    pub(super) fn compare(&self, group: GroupId, nodes: &[NodeId]) -> Result<u64, Violation> {
-        let diverged = |detail| violation("equal_replicas", format!("group {group}: {detail}"));
-        let (logs, stores) = (self.logs.borrow(), self.stores.borrow());
-        let Some(log) = logs.get(&group) else {
-            return Ok(0);
+    /// that `nodes`, which have converged, hold equal data.
+    pub(super) fn compare(
+        &self,
+        cluster: &Cluster,
+        group: GroupId,
+        nodes: &[NodeId],
+    ) -> Result<(), Violation> {
+        let (history, stores) = (self.history(group), self.stores.borrow());
+        let history = lock(&history);
+        if let Some(found) = &history.violation {
+            let detail = format!("group {group}: {}", found.detail);
+            return Err(violation(found.property, detail));
+        }
+        let data = |node: &NodeId| {
+            let store = stores.get(&(group, *node))?;
+            Some(store.look(|store| lock(&store.state).data.clone()))
         };
-        let log = lock(log);
-        if let Some(divergence) = &log.divergence {
-            return Err(diverged(divergence.clone()));
-        }
-        let data = |node: &NodeId| Some(lock(stores.get(&(group, *node))?).clone());
-        match nodes.iter().find(|node| data(node) != data(&nodes[0])) {
-            Some(other) => Err(diverged(format!(
-                "nodes {} and {other} hold different data at the same index",
+        if let Some(other) = nodes.iter().find(|node| data(node) != data(&nodes[0])) {
+            let detail = format!(
+                "group {group}: nodes {} and {other} hold different data at the same index",
                 nodes[0]
-            ))),
-            None => Ok(log.comparisons),
+            );
+            return Err(violation("equal_replicas", detail));
         }
+        if history.comparisons > 0 {
+            cluster.count_check("equal_replicas", history.comparisons);
+            cluster.count_check("one_leader_task", history.leaders.len() as u64);
+        }
+        Ok(())
     }
 }

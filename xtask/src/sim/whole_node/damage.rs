@@ -1,0 +1,86 @@
+//! Damages the files of a stopped node, which must then reject its disk or be unaffected.
+
+use super::cluster::Cluster;
+use consensus_core::storage::wal;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+const SECTOR: usize = 512;
+
+/// Damages one file in the data directory `data`.
+pub(super) fn inflict(cluster: &Cluster, data: &Path) -> io::Result<()> {
+    // Damage to the last write before a crash looks like a torn write, so no log can detect it.
+    // Only sealed records and older segments are safe targets.
+    let mut sealed = wal::places(data).unwrap_or_default();
+    sealed.retain(|record| record.sealed && record.bytes > 0);
+    if !sealed.is_empty() && cluster.one_in(2) {
+        let record = cluster.pick(&Vec::from_iter(&sealed));
+        let offset = record.offset + cluster.random(0..=record.bytes - 1);
+        return flip_bit(cluster, &record.file, offset as usize);
+    }
+    let mut files = Vec::new();
+    list_files(data, &mut files)?;
+    for _ in 0..2 {
+        if let Some(newest) = files.iter().rposition(|file| is_segment(file)) {
+            files.remove(newest);
+        }
+    }
+    let file = cluster.pick(&Vec::from_iter(&files));
+    let mut bytes = fs::read(file)?;
+    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    let offset = cluster.random(0..=used as u64) as usize;
+    let has_frames = is_segment(file) || file.extension().is_some_and(|it| it == "snapshot");
+    let note = |what| {
+        cluster
+            .world
+            .note(format_args!("{} is {what}", file.display()))
+    };
+    match cluster.random(0..=4) {
+        0 if has_frames => {
+            note("deleted");
+            fs::remove_file(file)
+        }
+        1 if has_frames => {
+            note("truncated");
+            fs::write(file, &bytes[..offset])
+        }
+        2 if has_frames => {
+            note("partly zeroed");
+            let sector = bytes.chunks_mut(SECTOR).nth(offset / SECTOR);
+            sector.unwrap_or_default().fill(0);
+            fs::write(file, bytes)
+        }
+        _ => flip_bit(cluster, file, offset),
+    }
+}
+
+fn is_segment(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "wal")
+}
+
+fn flip_bit(cluster: &Cluster, file: &Path, offset: usize) -> io::Result<()> {
+    let mut bytes = fs::read(file)?;
+    bytes[offset] ^= 1 << cluster.random(0..=7);
+    cluster.world.note(format_args!(
+        "byte {offset} of {} is damaged",
+        file.display()
+    ));
+    fs::write(file, bytes)
+}
+
+/// Adds the files below `dir` that are not empty, in the order of their names.
+fn list_files(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    for path in paths {
+        match fs::metadata(&path)? {
+            metadata if metadata.is_dir() => list_files(&path, files)?,
+            metadata if metadata.len() > 0 => files.push(path),
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,240 @@
+//! Participants with a database each, and clients that commit transactions across them.
+
+use super::{LIVENESS, POLL_INTERVAL, cluster::Cluster, lock, violation};
+use bytes::Bytes;
+use consensus_core::{
+    NodeId, Violation,
+    contract::atomic_commit::{Event, Kept, Outcome, Request, Transaction, Vote},
+    service::{Refusal, external::Resource},
+};
+use futures_util::future::try_join_all;
+use net_quic::{Client, TransactionError};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    task::Waker,
+    time::Duration,
+};
+use tokio::time::sleep;
+
+const CLIENTS: u64 = 3;
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The work on which a database votes no.
+const INVALID: &[u8] = b"invalid";
+
+/// A database server. It outlives the node's processes and loses nothing.
+#[derive(Default)]
+struct Database {
+    prepared: BTreeMap<Transaction, Bytes>,
+    /// How often each work was committed.
+    committed: BTreeMap<Bytes, u32>,
+}
+
+/// One process's connection to its database.
+pub(super) struct Connection {
+    database: Arc<Mutex<Database>>,
+    requests: Vec<Request>,
+}
+
+impl Resource for Connection {
+    fn woken_by(&mut self, _: Waker) {}
+
+    fn tell(&mut self, event: Event) {
+        let (mut database, kept) = (lock(&self.database), Kept::Resource);
+        self.requests.push(match event {
+            Event::Prepare { transaction, work } if work == INVALID => {
+                let vote = Vote::No { reason: work };
+                Request::Vote { transaction, vote }
+            }
+            Event::Prepare { transaction, work } => {
+                database.prepared.insert(transaction, work.clone());
+                let vote = Vote::Yes { redo: work };
+                Request::Vote { transaction, vote }
+            }
+            Event::Commit { transaction, .. } => {
+                if let Some(work) = database.prepared.remove(&transaction) {
+                    *database.committed.entry(work).or_default() += 1;
+                }
+                Request::Done { transaction, kept }
+            }
+            Event::Abort { transaction } => {
+                database.prepared.remove(&transaction);
+                Request::Done { transaction, kept }
+            }
+            _ => return,
+        });
+    }
+
+    fn is_waiting(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    fn take(&mut self, requests: &mut Vec<Request>) {
+        requests.append(&mut self.requests);
+    }
+}
+
+/// A transaction as its client saw it.
+struct Attempt {
+    participants: Vec<NodeId>,
+    /// `None` if it is unknown.
+    told: Option<Outcome>,
+}
+
+/// The databases of a cluster, and the transactions that were sent to them.
+#[derive(Default)]
+pub(super) struct Databases {
+    servers: RefCell<BTreeMap<NodeId, Arc<Mutex<Database>>>>,
+    /// A transaction's work is its place in this list.
+    attempts: RefCell<Vec<Attempt>>,
+}
+
+fn work(place: usize) -> Bytes {
+    place.to_string().into()
+}
+
+impl Databases {
+    fn server(&self, node: NodeId) -> Arc<Mutex<Database>> {
+        Arc::clone(self.servers.borrow_mut().entry(node).or_default())
+    }
+
+    pub(super) fn connect(&self, node: NodeId) -> Connection {
+        let database = self.server(node);
+        let transactions = lock(&database).prepared.keys().copied().collect();
+        let requests = vec![Request::FoundPrepared { transactions }];
+        Connection { database, requests }
+    }
+}
+
+/// Sends about `operations` transactions in `duration`.
+pub(super) async fn run_clients(
+    cluster: &Cluster,
+    operations: u64,
+    duration: Duration,
+) -> Result<(), Violation> {
+    let (end, client) = (cluster.world.elapsed() + duration, cluster.client()?);
+    let pause_max = 2 * duration.as_millis() as u64 * CLIENTS / operations.max(1);
+    let run_client = async || {
+        let mut coordinator = cluster.pick(&cluster.members());
+        while cluster.world.elapsed() < end {
+            sleep(Duration::from_millis(cluster.random(1..=pause_max.max(1)))).await;
+            transact(cluster, &client, &mut coordinator).await?;
+        }
+        Ok(())
+    };
+    try_join_all((0..CLIENTS).map(|_| run_client()))
+        .await
+        .map(drop)
+}
+
+/// Sends one transaction, and updates `coordinator` if that node names another.
+async fn transact(
+    cluster: &Cluster,
+    client: &Client,
+    coordinator: &mut NodeId,
+) -> Result<(), Violation> {
+    let (mut participants, attempts) = (cluster.members(), &cluster.databases.attempts);
+    let first = cluster.pick(&participants);
+    participants.retain(|node| *node == first || !cluster.one_in(3));
+    let place = attempts.borrow().len();
+    let work_of = |node: &NodeId| match cluster.one_in(30) {
+        true => (*node, INVALID.into()),
+        false => (*node, work(place)),
+    };
+    let parts: Vec<_> = participants.iter().map(work_of).collect();
+    let told = None;
+    attempts.borrow_mut().push(Attempt { participants, told });
+
+    let transactions = client.transactions(*coordinator).with_timeout(TIMEOUT);
+    let (transaction, told) = match transactions.commit(parts).await {
+        Ok(transaction) => (Some(transaction), Outcome::Commit),
+        Err(TransactionError::Aborted { transaction, .. }) => (Some(transaction), Outcome::Abort),
+        Err(error) if error.is_unknown() => {
+            cluster.tally.borrow_mut().unknown += 1;
+            return Ok(());
+        }
+        Err(error) => {
+            if let TransactionError::Refused(Refusal::NotLeader(Some(node))) = error {
+                *coordinator = node;
+            }
+            (None, Outcome::Abort)
+        }
+    };
+    attempts.borrow_mut()[place].told = Some(told);
+    let Some(transaction) = transaction else {
+        return Ok(());
+    };
+    cluster.tally.borrow_mut().operations += 1;
+    if cluster.one_in(4)
+        && let Ok(Some(later)) = transactions.outcome(transaction).await
+        && later != told
+    {
+        let detail = format!("{transaction} ended with {told:?}, but an inquiry yields {later:?}");
+        return Err(violation("told_is_done", detail));
+    }
+    Ok(())
+}
+
+/// Waits until no transaction is open, and checks each against the databases.
+pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
+    let (databases, deadline) = (&cluster.databases, cluster.world.elapsed() + LIVENESS);
+    let operator = cluster.operator()?;
+    while let Some(open) = open_transactions(cluster, &operator).await {
+        if cluster.world.elapsed() >= deadline {
+            return Err(violation("liveness", open));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    cluster.count_check("liveness", 1);
+    for (place, Attempt { participants, told }) in databases.attempts.borrow().iter().enumerate() {
+        let commits_at = |node: &NodeId| {
+            let database = databases.server(*node);
+            lock(&database).committed.get(&work(place)).copied()
+        };
+        let commits: Vec<_> = participants.iter().map(commits_at).collect();
+        let is_committed = |told| told == Outcome::Commit;
+        for (property, holds) in [
+            (
+                "exactly_once",
+                commits.iter().all(|count| *count <= Some(1)),
+            ),
+            (
+                "atomicity",
+                commits.iter().all(|count| *count == commits[0]),
+            ),
+            (
+                "told_is_done",
+                told.is_none_or(|told| is_committed(told) == commits[0].is_some()),
+            ),
+        ] {
+            if !holds {
+                let detail = format!(
+                    "work {place} was reported as {told:?}, and committed {commits:?} times at {participants:?}"
+                );
+                return Err(violation(property, detail));
+            }
+            cluster.count_check(property, 1);
+        }
+    }
+    Ok(())
+}
+
+/// Describes a participant that still has open transactions, if there is one.
+async fn open_transactions(cluster: &Cluster, operator: &Client) -> Option<String> {
+    for node in cluster.members() {
+        let transactions = operator.transactions(node).with_timeout(TIMEOUT);
+        let in_doubt = transactions.in_doubt(node).await;
+        if !in_doubt.as_ref().is_ok_and(Vec::is_empty) {
+            return Some(format!("node {node} lists as in doubt: {in_doubt:?}"));
+        }
+    }
+    // At one instant, because a late prepare may reach a node that was already asked.
+    cluster.members().into_iter().find_map(|node| {
+        let database = cluster.databases.server(node);
+        let transaction = lock(&database).prepared.keys().next().copied()?;
+        Some(format!(
+            "the database of node {node} keeps {transaction} prepared"
+        ))
+    })
+}
