@@ -217,8 +217,8 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
         })
     };
     for is_host in [false, true] {
-        // Some seeds leave a little room on the full disk.
-        let failed_writes = (1..=6).filter(|seed| {
+        // Half of the seeds leave a little room on the full disk.
+        let failed_writes = (1..=64).filter(|seed| {
             let outcome = run(*seed, is_host);
             outcome.result.unwrap();
             outcome
@@ -226,7 +226,7 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
                 .iter()
                 .any(|line| line.contains("cannot save the peers' disk IDs"))
         });
-        assert!(failed_writes.count() > 0);
+        assert_eq!(failed_writes.take(3).count(), 3);
     }
 }
 

@@ -53,8 +53,8 @@ impl Host {
         monitor::text(self.inner.observation(), &self.inner.node_context.durations)
     }
 
-    /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the feature
-    /// `monitor`.
+    /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the
+    /// feature `monitor`.
     ///
     /// # Errors
     /// A sentence with the reason why the host cannot serve clients.

@@ -250,8 +250,8 @@ impl<A: Runnable> RunningNode<A> {
         text(Observation::one(&self.status_source), &self.durations)
     }
 
-    /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the feature
-    /// `monitor`.
+    /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the
+    /// feature `monitor`.
     ///
     /// # Errors
     /// A sentence with the reason why the node cannot serve clients.

@@ -54,8 +54,10 @@ impl Load {
 
     /// Checkpoints are too large for one command, but values are not.
     fn with_background_checkpoints() -> Self {
-        let mut options = ShardOptions::default();
-        options.snapshot_part = VALUE_BYTES / 4;
+        let options = ShardOptions {
+            snapshot_part: VALUE_BYTES / 4,
+            ..ShardOptions::default()
+        };
         Self::with_options(1, options)
     }
 
