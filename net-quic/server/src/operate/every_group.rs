@@ -72,6 +72,30 @@ impl Change {
         }
     }
 
+    /// Whether the leader has called this removal impossible although the membership still lists
+    /// the node. An earlier attempt has then removed the node, but the group still needs its disk,
+    /// or the nodes that responded are stale.
+    fn is_unfinished_removal(&self, group: &Membership) -> bool {
+        matches!(self, Self::Remove(_)) && !self.is_made(group) && self.obstacle(group).is_none()
+    }
+
+    /// Polls `members` until they no longer show an unfinished removal. Returns the index of that
+    /// membership.
+    async fn await_removal<F: Future<Output = Option<Membership>>>(
+        &self,
+        within: Duration,
+        members: impl Fn() -> F,
+    ) -> Result<Index, ManageError> {
+        let began = Instant::now();
+        while began.elapsed() < within {
+            sleep(PAUSE).await;
+            if let Some(seen) = members().await.filter(|seen| self.is_made(seen)) {
+                return Ok(seen.index);
+            }
+        }
+        Err(ManageError::Unknown)
+    }
+
     /// Whether the membership already reflects this change.
     fn is_made(&self, group: &Membership) -> bool {
         match self {
@@ -243,7 +267,7 @@ pub async fn ensure_with_progress(
     for (done, id) in groups.iter().enumerate() {
         progress(done);
         let group = client.group(*id);
-        let answer = match change.make_with_retries(client, *id, within).await {
+        let mut answer = match change.make_with_retries(client, *id, within).await {
             Ok(index) => {
                 (last, is_changed) = (index, true);
                 continue;
@@ -260,6 +284,22 @@ pub async fn ensure_with_progress(
             Some(seen) if change.is_made(&seen) && !change.is_void(&seen) => {
                 last = seen.index;
                 continue;
+            }
+            Some(seen) if change.is_unfinished_removal(&seen) => {
+                let members = || async { Survey::default().members(client, *id).await };
+                match change.await_removal(within, members).await {
+                    Ok(index) => {
+                        (last, is_changed) = (index, true);
+                        continue;
+                    }
+                    Err(error) => answer = error,
+                }
+                None
+            }
+            // Without a membership, `Impossible` could be mistaken for a removal that is complete.
+            None if answer == ManageError::Impossible && matches!(change, Change::Remove(_)) => {
+                answer = ManageError::Unknown;
+                None
             }
             seen => seen.and_then(|seen| change.obstacle(&seen)),
         };
@@ -410,6 +450,34 @@ mod tests {
             Membership::newest([&json!({})]).is_none(),
             "not known is not empty"
         );
+    }
+
+    /// Regression: a repeated removal failed as impossible, and left the node in the later groups.
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_removal_waits_until_the_leader_no_longer_needs_the_node() {
+        let status = |node: u16, outgoing: &[u16]| {
+            let outgoing: Vec<_> = outgoing
+                .iter()
+                .map(|node| json!({ "node": node }))
+                .collect();
+            json!({ "node": node, "leader": 2, "members": {
+                "index": 9, "voters": [{ "node": 2 }, { "node": 3 }], "outgoing": outgoing,
+            } })
+        };
+        let seen = |outgoing| Membership::newest([&status(2, outgoing), &status(3, &[])]);
+        let (removal, second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
+        assert!(removal.is_unfinished_removal(&seen(&[1]).expect("it has members")));
+        let settles_at = Instant::now() + 3 * second / 2;
+        let members = || async {
+            seen(if Instant::now() < settles_at {
+                &[1]
+            } else {
+                &[]
+            })
+        };
+        let unknown = Err(ManageError::Unknown);
+        assert_eq!(removal.await_removal(second, members).await, unknown);
+        assert_eq!(removal.await_removal(second, members).await, Ok(Index(9)));
     }
 
     /// All of these fail as `Impossible`.

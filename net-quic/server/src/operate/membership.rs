@@ -96,16 +96,14 @@ impl Membership {
     pub(super) fn newest<'a>(seen: impl IntoIterator<Item = &'a Value>) -> Option<Self> {
         let seen: Vec<_> = seen.into_iter().collect();
         // A left-out replica starts with the initial members minus itself, so prefer other replicas
-        // at the same index.
+        // at the same index. Among those, only the leader knows which voters are still outgoing.
         let all = seen.iter().filter_map(|seen| {
             let members = &seen["members"];
-            Some((
-                members["index"].as_u64()?,
-                left_out(seen).is_none(),
-                members,
-            ))
+            let leads = seen["leader"].is_u64() && seen["leader"] == seen["node"];
+            let rank = (members["index"].as_u64()?, left_out(seen).is_none(), leads);
+            Some((rank, members))
         });
-        let (index, _, newest) = all.max_by_key(|(index, takes_part, _)| (*index, *takes_part))?;
+        let ((index, ..), newest) = all.max_by_key(|(rank, _)| *rank)?;
         let kinds = [("learners", false), ("outgoing", true), ("voters", true)];
         let listed = |(kind, votes)| {
             let members = newest[kind].as_array().into_iter().flatten();
