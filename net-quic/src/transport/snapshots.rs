@@ -258,20 +258,19 @@ impl SnapshotTransfers {
         self.state().status.clone()
     }
 
-    /// Accepts an offer of snapshot `id` in `epoch`, unless a later epoch is known or a different
-    /// snapshot is being received in the same epoch. When followers help each other catch up,
+    /// Accepts an offer of snapshot `id` in `epoch`, unless a snapshot is being received in a later
+    /// epoch, or a different one in the same epoch. When followers help each other catch up,
     /// several may offer snapshots, and none would complete if they could preempt each other. A
     /// repeated offer of the same snapshot comes from a new connection and resumes the transfer.
+    ///
+    /// An epoch counts only during its transfer. A restarted Multi-Paxos node knows no epoch until
+    /// there is a leader, and the candidate may need its snapshot in order to become one.
     pub(crate) fn turn(&self, epoch: Epoch, id: SnapshotId) -> Result<Turn<'_>, BulkError> {
         let mut turn = Err("");
         self.offers.send_if_modified(|now| {
-            let busy = epoch == now.epoch && now.arriving.is_some_and(|other| other != id);
-            if epoch < now.epoch || busy {
-                turn = Err(if busy {
-                    "another one is arriving"
-                } else {
-                    "a later leader is known"
-                });
+            let is_busy = |other| epoch < now.epoch || (epoch == now.epoch && other != id);
+            if now.arriving.is_some_and(is_busy) {
+                turn = Err("another one is arriving");
                 return false;
             }
             now.epoch = epoch;

@@ -69,8 +69,12 @@ pub(crate) async fn receive(
             tracing::info!(peer = %from, "the replica stopped while it was receiving a snapshot");
         }
         Err(error) => {
-            tracing::warn!(peer = %from, "a snapshot did not arrive: {error}");
-            let why = error.to_string();
+            // The sender's error says that the receiver has rejected the snapshot.
+            let why = match error {
+                BulkError::Refused(why) => why,
+                error => error.to_string(),
+            };
+            tracing::warn!(peer = %from, "a snapshot did not arrive: {why}");
             let _ = write_message(&mut responses, &TransferMessage::No { why }).await;
         }
     }

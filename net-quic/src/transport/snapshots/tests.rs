@@ -122,6 +122,14 @@ fn later_leaders_snapshot_takes_precedence_and_an_earlier_one_is_rejected() {
     assert!(transfers.turn(Epoch::of_term(3), SnapshotId(1)).is_err());
 }
 
+/// Otherwise a Multi-Paxos candidate would never get the snapshot of a restarted acceptor.
+#[test]
+fn a_sender_that_knows_no_leader_is_accepted_after_the_transfer_of_a_leader() {
+    let transfers = detached_transfers();
+    drop(transfers.turn(Epoch::of_term(4), SnapshotId(1)).unwrap());
+    assert!(transfers.turn(Epoch::ZERO, SnapshotId(2)).is_ok());
+}
+
 /// A returning node needs snapshots of all its groups, and receives a few at a time.
 #[tokio::test]
 async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
