@@ -17,6 +17,9 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+/// The operator adds no node to a cluster of this size.
+pub(super) const MEMBERS_MAX: u16 = 6;
+
 /// The settings of a node that outlast a restart.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeConfig {

@@ -8,7 +8,7 @@ use super::{
     LIVENESS,
     backups::{BackupCommand, TakenBackup},
     clients::History,
-    cluster::{Cluster, NodeConfig, Signal, setup_failed},
+    cluster::{Cluster, MEMBERS_MAX, NodeConfig, Signal, setup_failed},
     config_file::Edit,
     damage, violation,
 };
@@ -134,7 +134,7 @@ impl<'a> Operator<'a> {
                 record(Fault::Readmit(target));
                 self.change_address(node).await
             }
-            FaultKind::Add if is_log && may_change && members.len() < 6 => {
+            FaultKind::Add if is_log && may_change && members.len() < MEMBERS_MAX.into() => {
                 self.newest_node.0 += 1;
                 record(Fault::Add(Target::Node(self.newest_node)));
                 self.add(self.newest_node).await

@@ -4,7 +4,7 @@
 
 use super::{
     POLL_INTERVAL,
-    cluster::{Cluster, Signal},
+    cluster::{Cluster, MEMBERS_MAX, Signal},
     mistakes,
     monitoring::Scraper,
     starter::{self, AnyReplica, Application, Starter},
@@ -363,8 +363,12 @@ impl<A: Runnable> Launcher for Program<A> {
     }
 
     fn has_majority_quorums(&self) -> bool {
-        A::needed(&self.options, &self.members)
-            <= consensus_core::majority(self.members.iter().count())
+        // Explicit quorum sizes stay as they are when members are added or removed.
+        (1..=MEMBERS_MAX).all(|count| {
+            let members = Members::new((1..=count).map(NodeId));
+            let needed = members.map(|members| A::needed(&self.options, &members));
+            needed.is_ok_and(|needed| needed <= consensus_core::majority(count.into()))
+        })
     }
 
     fn serve<'a>(
