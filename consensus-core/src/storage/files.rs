@@ -1,7 +1,10 @@
 //! File system calls of the log and the snapshot store. For any [`FileSystem`], interrupted calls
 //! are retried, and a directory that cannot be synced yields an error that names the remedy.
 
-use super::wal::{FileSystem, LogFile};
+use super::{
+    unlinked::Unlinked,
+    wal::{FileSystem, LogFile},
+};
 use std::{
     borrow::ToOwned,
     boxed::Box,
@@ -77,6 +80,13 @@ impl Files<'_> {
 
     pub(super) fn remove(self, file: &Path) -> io::Result<()> {
         once(|| self.0.remove(file))
+    }
+
+    /// Deletes a file, and returns it if its space is still to be freed.
+    pub(super) fn unlink(self, file: &Path) -> io::Result<Option<Unlinked>> {
+        let mut open = None;
+        once(|| self.0.unlink(file).map(|file| open = file))?;
+        Ok(open.and_then(Unlinked::new))
     }
 
     /// # Errors

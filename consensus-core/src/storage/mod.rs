@@ -15,6 +15,8 @@ mod records;
 #[cfg(feature = "wal")]
 pub mod snapshots;
 #[cfg(feature = "wal")]
+mod unlinked;
+#[cfg(feature = "wal")]
 pub mod wal;
 
 pub use memory::MemoryDisk;

@@ -171,6 +171,10 @@ impl FileSystem for BreakableFiles {
         self.wrap(RealFileSystem.open(file))
     }
 
+    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
+        RealFileSystem.unlink(file)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         RealFileSystem.rename(from, to)
     }

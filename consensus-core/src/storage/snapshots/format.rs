@@ -297,6 +297,10 @@ impl Scanner {
     }
 
     fn damaged(&self, offset: u64, what: &'static str) -> SnapshotError {
+        // A snapshot that has been pruned meanwhile shrinks.
+        if self.file.is_at(&self.path).is_ok_and(|is_there| !is_there) {
+            return io_error("read", &self.path)(std::io::ErrorKind::NotFound.into());
+        }
         SnapshotError::Damaged {
             file: self.path.clone(),
             offset,

@@ -1,7 +1,7 @@
 //! Deletes snapshot files, and remembers failed deletions in order to retry them.
 
 use super::error::{SnapshotError, io_error};
-use crate::storage::files::Files;
+use crate::storage::{files::Files, unlinked::STEP_BYTES};
 use std::{
     borrow::ToOwned,
     io,
@@ -44,10 +44,17 @@ impl Undeleted {
 }
 
 fn remove(files: Files<'_>, path: &Path) -> io::Result<()> {
-    match files.remove(path) {
+    match files.unlink(path) {
         // Its writer has just abandoned it, or an earlier call succeeded although it reported an
         // error.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
+        removed => {
+            // The log's syncs get their turns between the steps.
+            let mut rest = removed?;
+            while let Some(file) = rest {
+                rest = file.shrink(STEP_BYTES);
+            }
+            Ok(())
+        }
     }
 }

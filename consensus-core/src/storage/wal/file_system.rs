@@ -76,6 +76,14 @@ pub trait FileSystem: Send + Sync + 'static {
     /// # Errors
     /// Any I/O error.
     fn remove(&self, file: &Path) -> io::Result<()>;
+    /// Like [`remove`](Self::remove), but may return the file, still open, if it has no other name.
+    /// The caller can then free its space in steps. The default returns `None`.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
+        self.remove(file).map(|()| None)
+    }
     /// Makes a directory's entries durable.
     ///
     /// # Errors
@@ -162,6 +170,24 @@ pub trait LogFile: Send {
     }
 }
 
+/// See [`FileSystem::read_written`].
+fn read_written(file: &File, limit: u64) -> io::Result<(Vec<u8>, usize)> {
+    let length = file.metadata()?.len();
+    if length > limit {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let length = usize::try_from(length).map_err(io::Error::other)?;
+    // Skip the preallocated, unwritten space, which is most of a log's newest file.
+    #[cfg(target_os = "linux")]
+    if let Some(read) = read_data(file, length, |to| rustix::fs::seek(file, to))? {
+        return Ok(read);
+    }
+    let mut bytes = Vec::with_capacity(length);
+    file.take(limit).read_to_end(&mut bytes)?;
+    let written = bytes.len();
+    Ok((bytes, written))
+}
+
 /// The operating system's file system. New files are readable only by their owner, regardless of
 /// the umask, because the log and the snapshots contain user data.
 #[derive(Clone, Copy, Debug, Default)]
@@ -188,22 +214,14 @@ impl FileSystem for RealFileSystem {
         self.read_written(file, limit).map(|(bytes, _)| bytes)
     }
 
-    fn read_written(&self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        let mut file = File::open(file)?;
-        let length = file.metadata()?.len();
-        if length > limit {
-            return Err(io::ErrorKind::FileTooLarge.into());
+    fn read_written(&self, path: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
+        let file = File::open(path)?;
+        let read = read_written(&file, limit);
+        // A running node shrinks the files that it deletes, which must not look like damage.
+        if file.metadata()?.nlink() == 0 && !path.exists() {
+            return Err(io::ErrorKind::NotFound.into());
         }
-        let length = usize::try_from(length).map_err(io::Error::other)?;
-        // Skip the preallocated, unwritten space, which is most of a log's newest file.
-        #[cfg(target_os = "linux")]
-        if let Some(read) = read_data(&file, length, |to| rustix::fs::seek(&file, to))? {
-            return Ok(read);
-        }
-        let mut bytes = Vec::with_capacity(length);
-        file.by_ref().take(limit).read_to_end(&mut bytes)?;
-        let written = bytes.len();
-        Ok((bytes, written))
+        read
     }
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
@@ -240,6 +258,23 @@ impl FileSystem for RealFileSystem {
 
     fn remove(&self, file: &Path) -> io::Result<()> {
         fs::remove_file(file)
+    }
+
+    fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
+        let has_names = |file: &File, count| {
+            file.metadata()
+                .is_ok_and(|metadata| metadata.nlink() == count)
+        };
+        let opened = OpenOptions::new().write(true).open(path).ok();
+        // Checked before and after, because not every file system counts links.
+        let opened = opened.filter(|file| has_names(file, 1));
+        if let Err(error) = fs::remove_file(path) {
+            // A network share may refuse to delete an open file.
+            opened.map(drop).ok_or(error)?;
+            return fs::remove_file(path).map(|()| None);
+        }
+        let unlinked = opened.filter(|file| has_names(file, 0));
+        Ok(unlinked.map(|file| Box::new(RealFile(file)) as _))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

@@ -212,6 +212,7 @@ pub(super) fn open(
         stored,
         segment_bytes,
         undeleted: Vec::new(),
+        unlinked: None,
     };
     let report = Report {
         segments: log.ledger.count(),
@@ -335,7 +336,7 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
         file.sync().map_err(io_error("sync", &path))?;
     }
     // The writer retries failed deletions.
-    log_dir.delete(&log.leftovers);
+    log_dir.delete_now(&log.leftovers);
     // The directory entries found must also be durable before new files depend on them.
     let synced = log_dir.sync_names();
     synced.map_err(|trouble| refuse(&log_dir.dir, trouble))?;
@@ -420,7 +421,7 @@ fn delete_released(log_dir: &mut LogDir, log: &mut Log) -> Result<(), WriteFailu
         numbers.push(number);
         log.ledger.deleted();
     }
-    log_dir.delete(&numbers);
+    log_dir.delete_now(&numbers);
     log_dir.sync_names()
 }
 

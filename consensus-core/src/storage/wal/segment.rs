@@ -11,6 +11,7 @@ use crate::storage::{
     DiskFailure,
     direct::{Appender, BLOCK},
     files::Files,
+    unlinked::Unlinked,
 };
 use std::{
     boxed::Box,
@@ -112,6 +113,8 @@ pub(super) struct LogDir {
     pub(super) reserve: bool,
     /// Obsolete segments whose deletion failed.
     pub(super) undeleted: Vec<u64>,
+    /// The segment that was deleted last, while its space is being freed.
+    pub(super) unlinked: Option<Unlinked>,
 }
 
 /// A file that could not be deleted, and the reason.
@@ -273,7 +276,7 @@ impl LogDir {
         all.extend(numbers);
         all.retain(|number| {
             let path = self.path(&segment_name(*number));
-            let removed = self.files().remove(&path);
+            let removed = self.files().unlink(&path).map(|file| self.unlinked = file);
             let Err(error) = removed.or_else(is_gone) else {
                 return false;
             };
@@ -285,6 +288,18 @@ impl LogDir {
         });
         self.undeleted = all;
         first
+    }
+
+    /// Frees up to `bytes` of the segment that was deleted last. Returns whether none of it is left.
+    pub(super) fn free(&mut self, bytes: u64) -> bool {
+        self.unlinked = self.unlinked.take().and_then(|file| file.shrink(bytes));
+        self.unlinked.is_none()
+    }
+
+    /// Like [`delete`](Self::delete), but frees all their space immediately.
+    pub(super) fn delete_now(&mut self, numbers: &[u64]) {
+        self.delete(numbers);
+        self.unlinked = None;
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), WriteFailure> {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     GroupId, Lsn,
-    storage::{Append, Completion, DiskFailure},
+    storage::{Append, Completion, DiskFailure, unlinked::STEP_BYTES},
 };
 use std::{
     boxed::Box,
@@ -400,10 +400,18 @@ impl Writer {
         self.delete()
     }
 
-    /// Deletes the oldest segment if it is fully released. Only one per call, because freeing its
-    /// space takes as long as dozens of syncs, and a snapshot may release a GiB. On a full disk,
+    /// Deletes the oldest segment if it is fully released. Freeing its space takes as long as dozens
+    /// of syncs, and a snapshot may release a GiB, so each call does one step. On a full disk,
     /// deletes all released segments.
     fn delete(&mut self) -> Result<(), DiskFailure> {
+        let step = match self.state.unsealed {
+            // Space must be freed faster than it is used.
+            Some(_) => STEP_BYTES.max(2 * self.state.bytes as u64),
+            None => u64::MAX,
+        };
+        if !self.log_dir.free(step) {
+            return Ok(());
+        }
         let mut numbers = Vec::new();
         while let Some(number) = self.ledger.deletable() {
             numbers.push(number);
@@ -432,6 +440,10 @@ impl Writer {
 
     fn remove(&mut self, numbers: &[u64]) {
         let undeleted = self.log_dir.delete(numbers);
+        // Steps help only a busy log, and a full disk needs the space now.
+        if self.state.full || self.state.unsealed.is_none() {
+            self.log_dir.unlinked = None;
+        }
         if let Some(first) = &undeleted
             && self.state.delete_at.is_none()
         {
@@ -523,6 +535,7 @@ impl Writer {
     }
 
     fn note_full(&mut self) {
+        self.log_dir.unlinked = None;
         if !self.state.full {
             self.state.full = true;
             self.state.retry_after = RETRY_FIRST;
