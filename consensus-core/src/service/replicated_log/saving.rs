@@ -4,11 +4,24 @@ use super::{
     LogService, Outbox, SnapshotOrder, checkpoint::MARKER, session::Sessions, stored::Stored,
 };
 use crate::{
-    Decoder, Field, Index, Protocol, StateMachine,
+    Decoder, Field, Index, NodeId, Protocol, StateMachine,
     contract::replicated_log::{Manifest, SnapshotId},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
+
+/// A shorter snapshot interval is the same on all nodes: it implies a state that is written quickly.
+const STAGGERED_BYTES_MIN: usize = 4 << 20;
+
+/// Lengthens a snapshot interval by up to a quarter, depending on the node. A snapshot slows the
+/// log's syncs, and commits wait for them only if a majority writes its snapshots at the same time.
+const fn staggered(bytes: usize, node: NodeId) -> usize {
+    if bytes < STAGGERED_BYTES_MIN {
+        return bytes;
+    }
+    let sixteenths = node.0.saturating_sub(1) as usize % 5;
+    bytes.saturating_add(bytes / 16 * sixteenths)
+}
 
 impl<S: StateMachine + 'static> LogService<S> {
     /// Counts `bytes` as applied, and orders a snapshot if one is due or has been requested.
@@ -18,7 +31,8 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         };
         *unsaved += bytes;
-        let is_due = self.limits.snapshot_bytes > 0 && *unsaved >= self.limits.snapshot_bytes;
+        let is_due = self.limits.snapshot_bytes > 0
+            && *unsaved >= staggered(self.limits.snapshot_bytes, self.node);
         if is_due || self.is_wanted {
             self.keep(out);
         }
@@ -47,7 +61,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         // Only a full snapshot costs more as the state grows.
-        if !self.is_wanted && self.unsaved < Some(self.growth) {
+        if !self.is_wanted && self.unsaved < Some(staggered(self.growth, self.node)) {
             return;
         }
         (self.is_wanted, self.wants_full) = (false, false);
@@ -154,5 +168,18 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.forget_placed(applied, out);
         self.respond_to_ready(out);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn five_nodes_have_different_snapshot_intervals_unless_these_are_short() {
+        let of_all = |bytes| [1, 2, 3, 4, 5, 6].map(|node| staggered(bytes, NodeId(node)) >> 20);
+        assert_eq!(of_all(64 << 20), [64, 68, 72, 76, 80, 64]);
+        assert_eq!(of_all(1 << 20), [1; 6]);
+        assert_eq!(staggered(usize::MAX, NodeId(2)), usize::MAX);
     }
 }
