@@ -63,6 +63,7 @@ impl MultiPaxos {
                 run: run.clone(),
             });
             self.marks.wrote(lsn, last);
+            self.note_write(lsn, run.payload_bytes(), effects);
             self.slots.put_written(ballot, run, lsn);
         } else {
             self.accept_late(ballot, &run, effects);
@@ -85,6 +86,7 @@ impl MultiPaxos {
             run: rest.clone(),
         });
         self.marks.wrote(lsn, last);
+        self.note_write(lsn, rest.payload_bytes(), effects);
         if self.slots.conflicts_with(&rest) {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }

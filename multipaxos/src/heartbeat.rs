@@ -23,8 +23,8 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use consensus_core::{
-    Backoff, Ballot, Early, Effects, Index, Lsn, NodeId, Time, contract::replicated_log::Event,
-    rest,
+    Backoff, Ballot, Early, Effects, IgnoredInEq, Index, Lsn, NodeId, Since, Time,
+    contract::replicated_log::Event, rest,
 };
 
 /// Heartbeat rounds without a response after which a peer counts as unreachable. Two, so that a
@@ -32,6 +32,40 @@ use consensus_core::{
 const ROUNDS: u64 = 2;
 /// Repeats of a prepare after which the entries sent in response are presumed lost.
 const REPEATS: u8 = 2;
+
+/// Rounds without a report from the disk after which a large write counts as hung.
+const LARGE_WRITE_ROUNDS: u8 = 6;
+/// A write is large if it has at least this fraction of `append_bytes_max`: 64 KiB by default.
+const LARGE_WRITE_DIVISOR: usize = 16;
+
+/// The pending writes that decide whether heartbeats wait for the disk.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct PendingWrites {
+    /// The newest large record.
+    large: Since,
+    /// Rounds since the disk's last report, while `large` is pending.
+    rounds: u8,
+    /// The newest record at the last membership change.
+    pub(crate) membership: Since,
+}
+
+impl PendingWrites {
+    const fn new() -> Self {
+        let none = Since::new(Lsn::ZERO, Lsn::ZERO);
+        Self {
+            large: none,
+            rounds: 0,
+            membership: none,
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn settle(&mut self, durable: Lsn) {
+        self.large.settle(durable);
+        self.membership.settle(durable);
+        self.rounds = 0;
+    }
+}
 
 /// A peer's latest heartbeat response.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -83,6 +117,9 @@ pub(crate) struct HeartbeatState {
     unlisted: BTreeSet<NodeId>,
     /// A planted bug: those nodes are never asked.
     pub(crate) asks_only_listed: bool,
+    /// Every heartbeat that skips the disk could also have been sent later, so the model checker
+    /// need not tell these states apart.
+    pub(crate) writes: IgnoredInEq<PendingWrites>,
 }
 
 impl HeartbeatState {
@@ -101,6 +138,7 @@ impl HeartbeatState {
             others: BTreeSet::new(),
             unlisted: BTreeSet::new(),
             asks_only_listed: false,
+            writes: IgnoredInEq(PendingWrites::new()),
         };
         heartbeats.sync_members(&group.nodes(), node);
         heartbeats
@@ -230,9 +268,36 @@ impl MultiPaxos {
         self.begin_round(effects);
     }
 
-    /// Sends heartbeats. They wait for pending writes, so a node with a hung disk falls silent.
+    /// Notes that record `lsn` holds `bytes` of accepted values.
+    #[inline]
+    pub(crate) fn note_write(&mut self, lsn: Lsn, bytes: usize, effects: &Effects<Self>) {
+        if bytes > self.config.options.append_bytes_max / LARGE_WRITE_DIVISOR {
+            self.heartbeats.writes.large = Since::new(lsn, effects.durable());
+        }
+    }
+
+    /// Sends a heartbeat or its response. These wait for pending writes, so that a node with a hung
+    /// disk falls silent. A healthy disk may take several rounds for a large write, so they overtake
+    /// one. They never overtake a promise or a membership change, because `readmission.rs` and
+    /// [`settle_group`](Self::settle_group) rely on those being durable when they are reported.
+    fn send_liveness(&self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
+        let writes = &self.heartbeats.writes;
+        let is_writing = !writes.large.is_durable() && writes.rounds < LARGE_WRITE_ROUNDS;
+        let is_settled = writes.membership.is_durable() && !self.group_changed;
+        if is_writing && is_settled && self.promise_record.is_durable() {
+            effects.send_early(to, message, Early::Authority(self.promise_record.lsn()));
+        } else {
+            effects.send(to, message);
+        }
+    }
+
+    /// Sends heartbeats.
     pub(crate) fn begin_round(&mut self, effects: &mut Effects<Self>) {
         self.heartbeats.round += 1;
+        let writes = &mut self.heartbeats.writes;
+        writes.rounds = writes
+            .rounds
+            .saturating_add(u8::from(!writes.large.is_durable()));
         let offers_quiescence = self.offers_quiescence(self.heartbeats.round);
         let round = if offers_quiescence {
             rest::offer(self.heartbeats.round)
@@ -243,10 +308,10 @@ impl MultiPaxos {
             let heartbeat = self.heartbeat(round);
             for heard in &mut self.heartbeats.peers {
                 heard.ago = (heard.ago + 1).min(ROUNDS);
-                effects.send(heard.peer, heartbeat.clone());
             }
-            for node in core::mem::take(&mut self.heartbeats.unlisted) {
-                effects.send(node, heartbeat.clone());
+            let unlisted = core::mem::take(&mut self.heartbeats.unlisted);
+            for node in self.heartbeats.peers().chain(unlisted) {
+                self.send_liveness(node, heartbeat.clone(), effects);
             }
         }
         let heartbeat = self.config.options.heartbeat;
@@ -282,15 +347,13 @@ impl MultiPaxos {
             }
             _ => Ballot::ZERO,
         };
-        effects.send(
-            from,
-            Message::Alive {
-                round,
-                promised: self.promised,
-                leader,
-                chosen: self.chosen,
-            },
-        );
+        let alive = Message::Alive {
+            round,
+            promised: self.promised,
+            leader,
+            chosen: self.chosen,
+        };
+        self.send_liveness(from, alive, effects);
     }
 
     /// All members that a lagging node lists may have been replaced. The current members list this

@@ -276,6 +276,7 @@ impl MultiPaxos {
             leader.change = run.last();
             self.own_change = run.last();
         }
+        self.note_write(lsn, run.payload_bytes(), effects);
         if self.slots.conflicts_with(&run) {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }

@@ -275,6 +275,7 @@ impl MultiPaxos {
     fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
         self.promise_record.settle(lsn);
         self.overwrite_record.settle(lsn);
+        self.heartbeats.writes.settle(lsn);
         match &mut self.role {
             Role::Leader(leader) => leader.settle(lsn),
             Role::Candidate(_) => self.own_promise_durable(effects),

@@ -20,7 +20,7 @@ use crate::{
 };
 use alloc::{boxed::Box, sync::Arc};
 use consensus_core::{
-    Early, Effects, Index, NodeId, Token,
+    Early, Effects, Index, NodeId, Since, Token,
     contract::replicated_log::{Event, MemberChange, Membership, Reason},
 };
 
@@ -103,6 +103,7 @@ impl MultiPaxos {
             let through = self.chosen;
             effects.persist(Record::Chosen { through });
         }
+        self.heartbeats.writes.membership = Since::new(effects.last(), effects.durable());
         let nodes = self.group.nodes();
         self.heartbeats.sync_members(&nodes, self.config.node);
         // A transfer to a removed node would pin slots and keep the group from quiescing.

@@ -235,12 +235,12 @@ impl MultiPaxos {
         let Role::Leader(leader) = &self.role else {
             return covered;
         };
-        // Prefer heartbeat reports, because a window counts chosen slots as accepted even if the
-        // peer lacks them. Include silent nodes, which may be restarting. Without elections there
-        // are no reports.
+        // A window counts chosen slots as accepted even if the peer lacks them, which only its
+        // heartbeat reports reveal. Include silent nodes, which may be restarting. Without elections
+        // there are no reports.
         let reports = self.config.options.elections;
         let reached = leader.windows.iter().map(|window| match reports {
-            true => self.heartbeats.reported(window.peer),
+            true => window.holds_through(self.heartbeats.reported(window.peer)),
             false => window.through,
         });
         let behind = reached.min().unwrap_or(covered);

@@ -1,7 +1,7 @@
 //! A leader's view of one acceptor's replication progress.
 
 use alloc::{collections::VecDeque, vec::Vec};
-use consensus_core::{Backoff, Index, NodeId};
+use consensus_core::{Backoff, IgnoredInEq, Index, NodeId};
 
 /// Heartbeat intervals without any acknowledgement before the newest accept is resent.
 const SILENT_ROUNDS: u8 = 2;
@@ -30,6 +30,9 @@ pub(crate) struct Window {
     pub(crate) votes: bool,
     /// Every slot up to this one is accepted by the acceptor under this ballot, or chosen.
     pub(crate) through: Index,
+    /// The last slot that counts as accepted only because it is chosen. The acceptor may lack the
+    /// slots up to it. Decides only how many slots the leader retains.
+    assumed: IgnoredInEq<Index>,
     /// Acknowledged ranges beyond `through`: sorted, each preceded by a gap.
     islands: Vec<(Index, Index)>,
     /// The first slot that has never been sent.
@@ -61,6 +64,7 @@ impl Window {
             peer,
             votes: false,
             through: chosen,
+            assumed: IgnoredInEq(chosen),
             islands: Vec::new(),
             next: chosen.next(),
             missing: Vec::new(),
@@ -83,6 +87,21 @@ impl Window {
             && self.inflight.is_empty()
             && self.missing.is_empty()
             && self.announced == Some(last)
+    }
+
+    /// The slot up to which the acceptor needs nothing more from this leader, given the chosen index
+    /// that it last `reported`.
+    pub(crate) fn holds_through(&self, reported: Index) -> Index {
+        match self.announced {
+            Some(announced) if reported >= *self.assumed => {
+                reported.max(self.through.min(announced))
+            }
+            _ => reported,
+        }
+    }
+
+    fn assume(&mut self, last: Index) {
+        *self.assumed = last.max(*self.assumed);
     }
 
     /// The range of slots to send next, lost ranges first. `None` if there is nothing to send or
@@ -231,6 +250,7 @@ impl Window {
     pub(crate) fn skip(&mut self, base: Index) {
         let gone = |(first, _): &(Index, Index)| *first <= base;
         if self.next <= base || self.missing.first().is_some_and(gone) {
+            self.assume(base);
             self.reach(base);
         }
     }
@@ -254,6 +274,7 @@ impl Window {
         {
             if newest.last <= chosen {
                 // These slots are chosen. The acceptor is told so, and fetches any that it lacks.
+                self.assume(chosen);
                 self.reach(chosen);
                 if self.resends {
                     // Retransmissions of older slots may follow newer ones in `inflight`.
@@ -277,6 +298,7 @@ impl Window {
         for flight in lost {
             let mut first = flight.first;
             if first <= chosen {
+                self.assume(flight.last.min(chosen));
                 self.note(first, flight.last.min(chosen));
                 first = chosen.next();
             }
@@ -306,6 +328,21 @@ impl Window {
 mod tests {
     use super::*;
     use alloc::vec;
+
+    /// Reports come once per heartbeat round. Retaining all slots since then keeps a busy leader's
+    /// log out of the processor's cache.
+    #[test]
+    fn acknowledged_slots_are_not_retained_unless_earlier_ones_may_be_missing() {
+        let mut window = Window::new(NodeId(2), Index(5));
+        window.sent(Index(6), Index(9), 1);
+        window.accepted(Index(6), Index(9));
+        window.announced = Some(Index(8));
+        assert_eq!(window.holds_through(Index(4)), Index(4));
+        assert_eq!(window.holds_through(Index(5)), Index(8));
+        window.skip(Index(20));
+        window.announced = Some(Index(20));
+        assert_eq!(window.holds_through(Index(9)), Index(9));
+    }
 
     /// A window with ten single-slot accepts in flight.
     fn of_ten() -> Window {

@@ -7,6 +7,7 @@ mod checkpoints;
 mod cluster;
 mod connectivity;
 mod cost;
+mod heartbeats;
 mod limits;
 mod machines;
 mod model;
