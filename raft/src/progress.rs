@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, collections::VecDeque};
 use consensus_core::{
-    Backoff, Index, NodeId,
+    Backoff, IgnoredInEq, Index, NodeId, Time,
     contract::replicated_log::{Manifest, SnapshotId},
 };
 
@@ -94,6 +94,10 @@ pub(crate) struct Progress {
     recently_acked_bytes: usize,
     /// How often the in-flight limit was doubled because the follower was not catching up.
     haste: u32,
+    /// When the newest append was sent, and `next` at the last heartbeat. Omitting a heartbeat is
+    /// like losing it, so the model checker need not tell these states apart.
+    pub(crate) appended_at: IgnoredInEq<Time>,
+    next_at_heartbeat: IgnoredInEq<Index>,
     /// Invariant: `Some` while `flow` is [`Flow::Snapshot`].
     offered: Option<Offered>,
 }
@@ -118,6 +122,8 @@ impl Progress {
             again: None,
             recently_acked_bytes: 0,
             haste: 0,
+            appended_at: IgnoredInEq(Time::ZERO),
+            next_at_heartbeat: IgnoredInEq(last.next()),
             offered: None,
         }
     }
@@ -264,6 +270,13 @@ impl Progress {
                 _ => self.flow = Flow::Probe(false),
             }
         }
+    }
+
+    /// Whether the follower has acknowledged an append that was sent since the last call, and so is
+    /// reading its appends. Called once per heartbeat interval.
+    pub(crate) fn take_streaming(&mut self) -> bool {
+        let before = core::mem::replace(&mut *self.next_at_heartbeat, self.next);
+        self.flow == Flow::Replicate && self.matched >= before
     }
 
     /// Starts a new quorum check period. Returns whether the follower responded in the last one.

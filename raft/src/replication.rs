@@ -14,6 +14,7 @@ use consensus_core::{
     log::{Commands, EntryKind, Run},
     rest,
 };
+use core::time::Duration;
 
 /// Marks all voters as needed if the leader and its responsive, up-to-date followers are not a
 /// quorum.
@@ -79,7 +80,7 @@ impl Raft {
         self.append_proposed(effects);
         self.advance_commit(effects);
         self.start_read_round(now, effects);
-        self.replicate(effects);
+        self.replicate(now, effects);
         self.drive_transfer(effects);
         self.leave_when_removed(effects);
     }
@@ -120,7 +121,7 @@ impl Raft {
 
     /// Sends each follower its missing entries, within its flow control window.
     #[inline]
-    fn replicate(&mut self, effects: &mut Effects<Self>) {
+    fn replicate(&mut self, now: Time, effects: &mut Effects<Self>) {
         let (term, commit, last) = (self.term, self.commit, self.log.last());
         let why = Early::Authority(self.authority());
         let early = self.config.parallel_write;
@@ -169,7 +170,7 @@ impl Raft {
                 sent_append = true;
             }
             if sent_append {
-                progress.announced = commit;
+                (progress.announced, *progress.appended_at) = (commit, now);
             } else if progress.announced < commit && progress.matched >= commit {
                 // No append carried the new commit index, so send it separately.
                 progress.announced = commit;
@@ -235,16 +236,39 @@ impl Raft {
             progress.tick(round);
             progress.measure(self.commit, committed);
         }
-        self.send_heartbeats(now, offers_quiescence, effects);
+        let mut interval = self.config.heartbeat;
+        match self
+            .appends_replace_heartbeats(now)
+            .filter(|_| !offers_quiescence)
+        {
+            // The followers still hear from this node once per interval.
+            Some(since) => interval -= since,
+            None => self.send_heartbeats(now, offers_quiescence, effects),
+        }
         // A sole voter gets no responses, so confirm the round's reads here.
         self.confirm_rounds(effects);
-        effects.set_timer(
-            Timer::Heartbeat,
-            self.config.heartbeat..=self.config.heartbeat,
-        );
+        effects.set_timer(Timer::Heartbeat, interval..=interval);
         if offers_quiescence {
             self.quiesce_if_all_accept(effects);
         }
+    }
+
+    /// If every follower acknowledges appends and was just sent one, returns the time since the
+    /// oldest of those. An append is a heartbeat too [Ongaro14 §3.4], but only a heartbeat round
+    /// confirms a read or renews a lease. Applies only under a driver that lets groups quiesce,
+    /// because the saving counts only with many groups.
+    fn appends_replace_heartbeats(&mut self, now: Time) -> Option<Duration> {
+        let Role::Leader(leader) = &mut self.role else {
+            return None;
+        };
+        let mut is_streaming = self.quiesce_after.is_some();
+        for progress in &mut leader.progress {
+            is_streaming &= progress.take_streaming();
+        }
+        let oldest = leader.progress.iter().map(|p| *p.appended_at).min()?;
+        let needs_round = !leader.reads.is_idle() || self.config.lease_percent.is_some();
+        let since = now.since(oldest);
+        (is_streaming && !needs_round && since <= self.config.heartbeat / 3).then_some(since)
     }
 
     /// Starts a new heartbeat round.

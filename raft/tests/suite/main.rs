@@ -5,6 +5,7 @@ mod cluster;
 mod cost;
 mod former_disk;
 mod groups;
+mod heartbeats;
 mod lease;
 mod limits;
 mod machines;

@@ -1,0 +1,51 @@
+//! Appends replace heartbeats in a group that shares its node with others.
+
+use crate::cluster::{Group, NodeExt as _};
+use consensus_core::{
+    Input, Protocol as _, Token, contract::replicated_log::Request, log::Commands,
+};
+use raft::{Message, Timer};
+
+/// A group that may quiesce, whose leader has just sent a round of heartbeats.
+fn hosted() -> Group {
+    let mut group = Group::led(3);
+    group.node(1).protocol.may_rest(100);
+    heartbeats(&mut group);
+    group
+}
+
+/// Expires the leader's heartbeat timer, and counts the heartbeats.
+fn heartbeats(group: &mut Group) -> usize {
+    group.node(1).batch([Input::Timer(Timer::Heartbeat)]);
+    let mut count = 0;
+    group.settle(|_, message| count += usize::from(matches!(message, Message::Heartbeat { .. })));
+    count
+}
+
+#[test]
+fn an_acknowledged_append_replaces_one_heartbeat() {
+    let mut group = hosted();
+    group.node(1).propose(Commands::one(b"x"));
+    group.settle(|_, _| {});
+    assert_eq!(heartbeats(&mut group), 0);
+    assert_eq!(heartbeats(&mut group), 2);
+}
+
+#[test]
+fn an_append_that_a_follower_missed_replaces_no_heartbeat() {
+    let mut group = hosted();
+    group.node(1).propose(Commands::one(b"x"));
+    group.settle_without(3);
+    assert_eq!(heartbeats(&mut group), 2);
+}
+
+#[test]
+fn a_read_whose_round_was_lost_gets_another() {
+    let mut group = hosted();
+    group.node(1).propose(Commands::one(b"x"));
+    group.settle(|_, _| {});
+    let read = Request::Read { token: Token(1) };
+    group.node(1).batch([Input::Request(read)]);
+    group.node(1).take_sent();
+    assert_eq!(heartbeats(&mut group), 2);
+}
