@@ -27,7 +27,7 @@ pub(super) struct PendingCheckpoint {
     part_bytes: usize,
     /// The bytes of `slices` that are proposed.
     pub(super) proposed: usize,
-    /// The bytes of other records that were proposed meanwhile, less one part for each part.
+    /// How many more bytes the other records have had than the checkpoint since it began.
     lag: usize,
     pub(super) is_interrupted: bool,
 }

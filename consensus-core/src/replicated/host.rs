@@ -278,8 +278,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     fn spread_group(&mut self, effects: &mut Effects<Self>) {
-        self.group.post(effects, |to, message, out| {
-            out.push((to, Message::Group(message)));
+        self.group.post(effects, |to, message, send| {
+            send(to, Message::Group(message));
         });
     }
 

@@ -1,7 +1,7 @@
 //! Nests one protocol in another. The inner protocol's records are interleaved with the outer
 //! protocol's, and share their LSNs.
 
-use crate::{Effects, Input, Lsn, NodeId, Protocol, Time};
+use crate::{Early, Effects, Input, Lsn, NodeId, Protocol, Time};
 use alloc::vec::Vec;
 use core::{ops::RangeInclusive, time::Duration};
 
@@ -12,6 +12,44 @@ pub(crate) struct Inner<P: Protocol> {
     pub(crate) effects: Effects<P>,
     /// Records before this LSN are no longer needed.
     pub(crate) released: Lsn,
+}
+
+/// Sends a message of the outer protocol to a node.
+pub(crate) type Sink<'a, O> = dyn FnMut(NodeId, <O as Protocol>::Message) + 'a;
+
+/// The messages of an inner protocol.
+pub(crate) struct Outgoing<P: Protocol> {
+    early: Vec<(NodeId, P::Message, Early)>,
+    held: Vec<(NodeId, P::Message)>,
+}
+
+impl<P: Protocol> Default for Outgoing<P> {
+    fn default() -> Self {
+        Self {
+            early: Vec::new(),
+            held: Vec::new(),
+        }
+    }
+}
+
+impl<P: Protocol> Outgoing<P> {
+    /// Forwards the messages, preserving whether they are early or held.
+    pub(crate) fn post<O: Protocol>(
+        &mut self,
+        outer: &mut Effects<O>,
+        mut address: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
+    ) {
+        for (to, message, why) in self.early.drain(..) {
+            address(to, message, &mut |to, message| {
+                outer.early.push((to, message, why))
+            });
+        }
+        for (to, message) in self.held.drain(..) {
+            address(to, message, &mut |to, message| {
+                outer.held.push((to, message))
+            });
+        }
+    }
 }
 
 /// Maps an inner protocol's records and timers to those of the outer protocol.
@@ -100,24 +138,31 @@ impl<P: Protocol> Inner<P> {
         }
     }
 
-    /// Forwards messages, preserving whether they are early or held.
+    /// Forwards messages: see [`Outgoing::post`].
     pub(crate) fn post<O: Protocol>(
         &mut self,
         outer: &mut Effects<O>,
-        mut address: impl FnMut(NodeId, P::Message, &mut Vec<(NodeId, O::Message)>),
+        address: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
-        if self.effects.early.is_empty() && self.effects.held.is_empty() {
+        if !self.has_messages() {
             return;
         }
-        let mut addressed = Vec::new();
-        for (to, message, why) in self.effects.early.drain(..) {
-            address(to, message, &mut addressed);
-            let early = addressed.drain(..).map(|(to, message)| (to, message, why));
-            outer.early.extend(early);
-        }
-        for (to, message) in self.effects.held.drain(..) {
-            address(to, message, &mut outer.held);
-        }
+        let mut outgoing = Outgoing::default();
+        self.swap_messages(&mut outgoing);
+        outgoing.post(outer, address);
+        self.swap_messages(&mut outgoing);
+    }
+
+    /// Whether there are messages to forward.
+    pub(crate) const fn has_messages(&self) -> bool {
+        !self.effects.early.is_empty() || !self.effects.held.is_empty()
+    }
+
+    /// Lends the messages to a caller that needs this protocol's owner to address them. A second
+    /// call takes the emptied vectors back.
+    pub(crate) const fn swap_messages(&mut self, outgoing: &mut Outgoing<P>) {
+        core::mem::swap(&mut self.effects.early, &mut outgoing.early);
+        core::mem::swap(&mut self.effects.held, &mut outgoing.held);
     }
 
     /// Forwards events, preserving whether they are early or held. `name` maps each to an outer

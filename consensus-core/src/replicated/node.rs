@@ -255,7 +255,7 @@ impl<H: Hosting> Replicated<H> {
     }
 
     fn spread_host(host: &mut Inner<Host<Group<H>, Outer<H>>>, effects: &mut Effects<Self>) {
-        host.post(effects, |to, message, out| out.push((to, message)));
+        host.post(effects, |to, message, send| send(to, message));
         host.tell(effects, |(_, event)| event);
     }
 
@@ -272,13 +272,13 @@ impl<H: Hosting> Replicated<H> {
         let leader = self.replica().and_then(|host| host.leader);
         let silent = now.since(self.heard_hosted) > SILENCE;
         let replicas = &self.config.replicas;
-        self.own.post(effects, |to, message, out| {
+        self.own.post(effects, |to, message, send| {
             if to != HOSTED {
-                return out.push((to, Message::Own(message)));
+                return send(to, Message::Own(message));
             }
             let hosts = |node: &NodeId| silent || Some(*node) == host || Some(*node) == leader;
             for node in replicas.iter().copied().filter(hosts) {
-                out.push((node, Message::ToHosted(message.clone())));
+                send(node, Message::ToHosted(message.clone()));
             }
         });
         self.own.tell(effects, |event| event);

@@ -7,7 +7,11 @@ use super::{
 use crate::{
     Boot, Early, Effects, Index, Input, Lsn, NodeId, Protocol, RecoverError, Time,
     admission::OwnDisk,
-    replicated::{self, LogAlgorithm, host::Host, inner::Inner, inner::Naming},
+    replicated::{
+        self, LogAlgorithm,
+        host::Host,
+        inner::{Inner, Naming, Outgoing},
+    },
     service::Group,
     sorted::SortedMap,
 };
@@ -192,9 +196,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
 
     #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let shards: Vec<NodeId> = self.shards.keys().copied().collect();
-        let mut released = None;
-        for shard in shards {
+        let (mut released, mut place) = (None, 0);
+        while let Some(shard) = self.next_shard(&mut place) {
             let tag = self.tag(shard);
             let Some(host) = self.shards.get_mut(&shard) else {
                 continue;
@@ -297,10 +300,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 
     fn each(&mut self, now: Time, input: &Input<Host<G, C>>, effects: &mut Effects<Self>) {
-        let shards: Vec<NodeId> = self.shards.keys().copied().collect();
-        for shard in shards {
+        let mut place = 0;
+        while let Some(shard) = self.next_shard(&mut place) {
             self.shard(now, shard, input.clone(), effects);
         }
+    }
+
+    /// Iterates over the local shards without borrowing the machine.
+    fn next_shard(&self, place: &mut usize) -> Option<NodeId> {
+        *place += 1;
+        self.shards.keys().nth(*place - 1).copied()
     }
 
     fn reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
@@ -324,10 +333,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
     /// Forwards the messages and events of a shard's replica and node.
     fn spread(&mut self, now: Time, shard: NodeId, effects: &mut Effects<Self>) {
-        let Some(mut host) = self.shards.remove(&shard) else {
+        let Some(host) = self.shards.get_mut(&shard) else {
             return;
         };
-        host.post(effects, |to, message, out| match message {
+        host.tell(effects, |(run, event)| Event::Node { shard, run, event });
+        if !host.has_messages() {
+            return;
+        }
+        let mut outgoing = Outgoing::default();
+        host.swap_messages(&mut outgoing);
+        outgoing.post(effects, |to, message, send| match message {
             // The shard's node addresses shards, which must be resolved to machines.
             replicated::Message::FromHosted { run, message } if to != shard => {
                 let from = shard;
@@ -337,13 +352,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                     to,
                     message,
                 };
-                self.address_node(now, to, &message, out);
+                self.address_node(now, to, &message, send);
             }
             replicated::Message::FromHosted { .. } => {}
-            message => out.push((to, Message::Replica { shard, message })),
+            message => send(to, Message::Replica { shard, message }),
         });
-        host.tell(effects, |(run, event)| Event::Node { shard, run, event });
-        self.shards.insert(shard, host);
+        if let Some(host) = self.shards.get_mut(&shard) {
+            host.swap_messages(&mut outgoing);
+        }
     }
 
     fn report_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
@@ -409,11 +425,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                     id,
                     body,
                 };
-                let mut addressed = Vec::new();
-                self.address_node(now, shard, &message, &mut addressed);
-                for (machine, message) in addressed {
-                    effects.send_early(machine, message, NO_RECORD);
-                }
+                let send = &mut |to, message| effects.send_early(to, message, NO_RECORD);
+                self.address_node(now, shard, &message, send);
             }
             Request::Answer {
                 to,

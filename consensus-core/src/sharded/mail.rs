@@ -7,13 +7,10 @@ use super::{
 };
 use crate::{
     Boot, Effects, Input, NodeId, Protocol, Time, Wire as _,
-    replicated::{self, LogAlgorithm},
+    replicated::{self, LogAlgorithm, inner::Sink},
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::boxed::Box;
 use bytes::Bytes;
-
-/// A message and the machine that it is sent to.
-type Addressed<P> = (NodeId, <P as Protocol>::Message);
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     /// Addresses a message to another machine, and to the relay if one is needed.
@@ -22,13 +19,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         now: Time,
         machine: NodeId,
         message: <Self as Protocol>::Message,
-        out: &mut Vec<Addressed<Self>>,
+        send: &mut Sink<'_, Self>,
     ) {
         let reached = self.reachability.get(&machine);
         if let Some(relay) = reached.and_then(|reached| reached.relay(now)) {
-            out.push((relay, self.relayed(now, Some(machine), message.clone())));
+            send(relay, self.relayed(now, Some(machine), message.clone()));
         }
-        out.push((machine, message));
+        send(machine, message);
     }
 
     fn relayed(
@@ -63,7 +60,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         now: Time,
         shard: NodeId,
         message: &<Self as Protocol>::Message,
-        out: &mut Vec<Addressed<Self>>,
+        send: &mut Sink<'_, Self>,
     ) {
         let (route, leader) = self.route(shard);
         if !message.can_wait() {
@@ -77,8 +74,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
             match route.way(now, machine, leader) {
-                Delivery::Direct => self.address(now, machine, message.clone(), out),
-                Delivery::Relayed => out.push((machine, self.relayed(now, None, message.clone()))),
+                Delivery::Direct => self.address(now, machine, message.clone(), send),
+                Delivery::Relayed => send(machine, self.relayed(now, None, message.clone())),
                 Delivery::Closed => {}
             }
         }
@@ -222,10 +219,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         message: <Self as Protocol>::Message,
         effects: &mut Effects<Self>,
     ) {
-        let mut addressed = Vec::new();
-        self.address(now, machine, message, &mut addressed);
-        for (machine, message) in addressed {
-            effects.send_early(machine, message, NO_RECORD);
-        }
+        let send = &mut |to, message| effects.send_early(to, message, NO_RECORD);
+        self.address(now, machine, message, send);
     }
 }
