@@ -37,7 +37,9 @@ const CONTENDERS: &[(&str, bool, Start)] = &[
     #[cfg(feature = "protoc")]
     ("raft-rs 0.7.0", false, |_| raft_rs_peer::start(false)),
     #[cfg(feature = "protoc")]
-    ("raft-rs 0.7.0, batched", false, |_| raft_rs_peer::start(true)),
+    ("raft-rs 0.7.0, batched", false, |_| {
+        raft_rs_peer::start(true)
+    }),
     ("omnipaxos 0.2.4", false, |_| omnipaxos_peer::start(1)),
     ("omnipaxos 0.2.4, batched", false, omnipaxos_peer::start),
     ("multipaxos", true, |_| ours::multipaxos()),
@@ -75,7 +77,10 @@ fn medians(window: usize) -> Vec<f64> {
 
 /// Prints the table.
 pub(crate) fn show() {
-    let mut table = table("CPU a command, in memory", WINDOWS.map(|window| format!("window {window}")));
+    let mut table = table(
+        "CPU per command, in memory",
+        WINDOWS.map(|window| format!("window {window}")),
+    );
     let columns: Vec<Vec<f64>> = WINDOWS.into_iter().map(medians).collect();
     for (row, (name, ours, _)) in CONTENDERS.iter().enumerate() {
         let cells = columns.iter().map(|column| {
@@ -83,12 +88,18 @@ pub(crate) fn show() {
             if !ours {
                 return format!("{time:.0} ns");
             }
-            let others = column.iter().zip(CONTENDERS).filter(|(_, (_, ours, _))| !ours);
+            let others = column
+                .iter()
+                .zip(CONTENDERS)
+                .filter(|(_, (_, ours, _))| !ours);
             let best = best(others.map(|(time, _)| *time), f64::min);
-            format!("{time:.0} ns, {:.2} of the best peer", time / best)
+            format!("{time:.0} ns ({:.2}×)", time / best)
         });
         table.add_row(std::iter::once((*name).to_owned()).chain(cells));
     }
     println!("{table}");
-    println!("a window is one proposal for ours and for raft-rs, batched; omnipaxos takes its commands one by one");
+    println!("in parentheses: ratio to the best peer");
+    println!(
+        "a window is one proposal for ours and for raft-rs, batched; omnipaxos takes its commands one by one"
+    );
 }

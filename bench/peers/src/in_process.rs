@@ -1,14 +1,19 @@
 //! Operations per second in one process: three nodes on the tokio runtime, storage in memory, closed-loop
 //! clients. The application of every system counts its commands, unless its row says otherwise.
 
-use crate::{best, counted::{Counted, LogProtocol}, openraft_peer::{Layout, OpenRaft}, table};
+use crate::{
+    best,
+    counted::{Counted, LogProtocol},
+    openraft_peer::{Layout, OpenRaft},
+    table,
+};
 use bench::harness::in_process::{InProcess, Threads};
 use consensus_core::runtime::Runnable;
 use std::time::Duration;
 
 const CLIENTS: [usize; 4] = [1, 64, 1024, 4096];
 /// Turns of each system with each number of clients; the median counts.
-const TURNS: usize = 3;
+const TURNS: usize = 5;
 /// Approximate length of a turn.
 const TURN: Duration = Duration::from_millis(700);
 /// Long enough to estimate how many operations fill a turn.
@@ -50,22 +55,50 @@ fn open_raft(layout: Layout, clients: usize) -> Box<dyn Clients> {
 
 /// Ours is last. It is compared with the best of the others.
 const CONTENDERS: [(&str, bool, Start); 10] = [
-    ("openraft 0.10.0-alpha.37, one runtime of two workers", false, |clients| {
-        open_raft(Layout::Shared, clients)
+    (
+        "openraft 0.10.0-alpha.37, one runtime of two workers",
+        false,
+        |clients| open_raft(Layout::Shared, clients),
+    ),
+    ("the same, one thread", false, |clients| {
+        open_raft(Layout::Single, clients)
     }),
-    ("the same, one thread", false, |clients| open_raft(Layout::Single, clients)),
-    ("the same, a worker for nodes and one for clients", false, |clients| {
-        open_raft(Layout::Split, clients)
-    }),
-    ("the same, the leader with the clients, the others apart", false, |clients| {
-        open_raft(Layout::LeaderWithClients, clients)
-    }),
-    ("multipaxos, one thread", true, on_one_thread::<multipaxos::MultiPaxos>),
-    ("the same, the leader with the clients, the others apart", true, on_two_threads::<multipaxos::MultiPaxos>),
-    ("the same, with a key-value store", true, with_store::<multipaxos::MultiPaxos>),
+    (
+        "the same, a worker for nodes and one for clients",
+        false,
+        |clients| open_raft(Layout::Split, clients),
+    ),
+    (
+        "the same, the leader with the clients, the others apart",
+        false,
+        |clients| open_raft(Layout::LeaderWithClients, clients),
+    ),
+    (
+        "multipaxos, one thread",
+        true,
+        on_one_thread::<multipaxos::MultiPaxos>,
+    ),
+    (
+        "the same, the leader with the clients, the others apart",
+        true,
+        on_two_threads::<multipaxos::MultiPaxos>,
+    ),
+    (
+        "the same, with a key-value store",
+        true,
+        with_store::<multipaxos::MultiPaxos>,
+    ),
     ("raft, one thread", true, on_one_thread::<raft::Raft>),
-    ("the same, the leader with the clients, the others apart", true, on_two_threads::<raft::Raft>),
-    ("the same, with a key-value store", true, with_store::<raft::Raft>),
+    (
+        "the same, the leader with the clients, the others apart",
+        true,
+        on_two_threads::<raft::Raft>,
+    ),
+    (
+        "the same, with a key-value store",
+        true,
+        with_store::<raft::Raft>,
+    ),
 ];
 
 /// Operations per second of a fresh cluster, in one turn.
@@ -104,12 +137,18 @@ pub(crate) fn show() {
             if !ours {
                 return format!("{rate:.0}");
             }
-            let others = column.iter().zip(CONTENDERS).filter(|(_, (_, ours, _))| !ours);
+            let others = column
+                .iter()
+                .zip(CONTENDERS)
+                .filter(|(_, (_, ours, _))| !ours);
             let best = best(others.map(|(rate, _)| *rate), f64::max);
-            format!("{rate:.0}, {:.2} times the best peer", rate / best)
+            format!("{rate:.0} ({:.2}×)", rate / best)
         });
         table.add_row(std::iter::once((*name).to_owned()).chain(cells));
     }
     println!("{table}");
-    println!("the application counts commands; ours also keep a session for each client, so that a repeat is carried out once");
+    println!("in parentheses: ratio to the best peer");
+    println!(
+        "the application counts commands; ours also keep a session per client, so that a retry is executed once"
+    );
 }

@@ -1,5 +1,5 @@
-//! Lower bound of one client's latency: the round trips and syncs that a commit needs, each measured in the
-//! same run.
+//! Lower bounds: of one client's latency, from the round trips and syncs that a commit needs, and of
+//! the time per byte, from the disk's bandwidth. Each is measured in the same run.
 
 use crate::algorithms::Catalogue;
 use bench::{
@@ -10,7 +10,7 @@ use bench::{
         json::{Durability, Floor, Run},
     },
 };
-use consensus_core::storage::wal::{FileSystem as _, RealFileSystem};
+use consensus_core::storage::wal::{FileSystem as _, LogFile, RealFileSystem};
 use std::{
     io,
     path::Path,
@@ -25,6 +25,11 @@ const PAUSE: Duration = Duration::from_millis(20);
 const BLOCK: usize = 4096;
 /// Number of blocks that are written in turn.
 const BLOCKS: usize = 256;
+/// Bytes of one write for the bandwidth: the largest write of a log.
+const LARGE_WRITE: usize = 4 << 20;
+/// The number of those after which a file is written from its start again.
+const LARGE_WRITES: usize = 64;
+const PANICKED: &str = "the probe of the disk panicked";
 /// Larger values do not fit in one packet. The echo baseline returns them in full and a node does
 /// not, so its round trip is no longer a lower bound.
 const PACKET: u32 = 1024;
@@ -109,25 +114,85 @@ impl SyncProbe {
         // If the disk failed, the worker has already exited and its result holds the error.
         let _ = self.stop.send(());
         let times = self.worker.join();
-        let mut times = times.map_err(|_| io::Error::other("the probe of the disk panicked"))??;
+        let mut times = times.map_err(|_| io::Error::other(PANICKED))??;
         times.sort_unstable();
         Ok(times[times.len() / 2])
     }
 }
 
+/// A file that is written as a log is, and that has no name.
+struct ProbeFile {
+    file: Box<dyn LogFile>,
+    direct: Option<Box<dyn LogFile>>,
+    memory: Vec<u8>,
+}
+
+impl ProbeFile {
+    /// Creates a file for writes of `bytes` each.
+    fn create(path: &Path, bytes: usize) -> io::Result<Self> {
+        let file = RealFileSystem.create(path)?;
+        let direct = RealFileSystem.open_direct(path);
+        // Unlink the open file, so that it disappears with the process, even after Ctrl-C.
+        std::fs::remove_file(path)?;
+        let mut memory = vec![0; bytes + BLOCK];
+        // Some file systems compress.
+        rand::fill(&mut memory[..]);
+        Ok(Self {
+            file,
+            direct,
+            memory,
+        })
+    }
+
+    /// Writes at the position with this number. Returns the number of bytes written.
+    fn write(&self, number: usize) -> io::Result<usize> {
+        let bytes = self.memory.len() - BLOCK;
+        // Direct writes need that alignment.
+        let aligned = &self.memory[self.memory.as_ptr().addr().wrapping_neg() % BLOCK..][..bytes];
+        let file = self.direct.as_ref().unwrap_or(&self.file);
+        file.write_at(aligned, (number * bytes) as u64)
+    }
+}
+
+/// The bytes per second that `logs` files in `directory` take together, if each is written and
+/// synced in large pieces for `span`.
+///
+/// # Errors
+/// If a write or sync fails.
+pub(crate) fn disk_bandwidth(directory: &Path, logs: usize, span: Duration) -> io::Result<f64> {
+    let path = |log| directory.join(format!("bandwidth-{}-{log}", std::process::id()));
+    let files = (0..logs).map(|log| ProbeFile::create(&path(log), LARGE_WRITE));
+    let files = files.collect::<io::Result<Vec<_>>>()?;
+    let began = Instant::now();
+    let fill = |probe: ProbeFile| {
+        let mut bytes = 0;
+        for number in (0..LARGE_WRITES).cycle() {
+            bytes += probe.write(number)?;
+            probe.file.sync()?;
+            if began.elapsed() >= span {
+                break;
+            }
+        }
+        // Deleting the file takes time, too.
+        Ok((bytes, began.elapsed()))
+    };
+    let written: io::Result<Vec<_>> = std::thread::scope(|scope| {
+        let spawn = |probe| scope.spawn(move || fill(probe));
+        let writers: Vec<_> = files.into_iter().map(spawn).collect();
+        let ended = writers.into_iter().map(|writer| writer.join());
+        ended
+            .map(|ended| ended.map_err(|_| io::Error::other(PANICKED))?)
+            .collect()
+    });
+    let (bytes, times): (Vec<usize>, Vec<Duration>) = written?.into_iter().unzip();
+    let took = times.into_iter().max().unwrap_or(span);
+    Ok(bytes.into_iter().sum::<usize>() as f64 / took.as_secs_f64())
+}
+
 /// Writes a block into preallocated space and syncs it, as a log does, until it is stopped; at least once.
 fn time_syncs(path: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<Vec<Duration>> {
-    let file = RealFileSystem.create(path)?;
-    let direct = RealFileSystem.open_direct(path);
-    // Unlink the open file, so that it disappears with the process, even after Ctrl-C.
-    std::fs::remove_file(path)?;
-    let memory = vec![1; 2 * BLOCK];
-    // Direct writes need that alignment.
-    let block = &memory[memory.as_ptr().addr().wrapping_neg() % BLOCK..][..BLOCK];
-    let write = |number: usize| {
-        let offset = (number % BLOCKS * BLOCK) as u64;
-        direct.as_ref().unwrap_or(&file).write_at(block, offset)
-    };
+    let probe = ProbeFile::create(path, BLOCK)?;
+    let (file, write) = (&probe.file, |number| probe.write(number % BLOCKS));
     (0..BLOCKS).try_for_each(|number| write(number).map(drop))?;
     file.sync()?;
     let mut times = Vec::new();
@@ -190,12 +255,14 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_times_a_sync_and_leaves_no_file() {
+    fn probes_measure_the_disk_and_leave_no_file() {
         let temporary = tempfile::tempdir().expect("a temporary directory");
         let directory = temporary.path().join("floor");
         std::fs::create_dir_all(&directory).expect("a directory");
         let median = SyncProbe::start(&directory).median();
         assert!(median.expect("it syncs") > Duration::ZERO);
+        let bandwidth = disk_bandwidth(&directory, 3, Duration::ZERO);
+        assert!(bandwidth.expect("it writes") > 0.0);
         // Only an empty directory can be removed like this.
         std::fs::remove_dir(&directory).expect("it is empty");
     }

@@ -56,6 +56,7 @@ pub(crate) use out::{
 
 use hosts::{Hosts, OpenShells};
 use lower_bound::SyncProbe;
+pub(crate) use lower_bound::disk_bandwidth;
 use measure::Job;
 use plan::Plan;
 use search::Searched;
@@ -120,15 +121,18 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     signals.run_then(work, shells.clone().ended())
 }
 
-/// Runs `cluster` with these flags, without baselines or a report. An aborted run is marked
-/// invalid.
+/// Runs `cluster` with these flags and then the durable baseline, without a report. An aborted run
+/// is marked invalid.
 ///
 /// # Errors
 /// When the flags are wrong.
 pub(crate) async fn runs(line: &str, catalogue: Catalogue) -> anyhow::Result<Vec<Run>> {
     let flags = ClusterFlags::of(line)?;
     let algorithms = catalogue.chosen(&flags.algorithm)?;
-    let plans = plan::plans(&flags, &algorithms, &[], &[], rand::random::<u32>().into())?;
+    let baseline = [(Baseline::UnreplicatedSync.name(), Durability::Fsync)];
+    let seed = rand::random::<u32>().into();
+    let mut plans = plan::plans(&flags, &algorithms, &baseline, &[], seed)?;
+    plans.iter_mut().for_each(|plan| plan.idles = false);
     let parent = parent();
     let mut runs = Vec::new();
     for plan in &plans {

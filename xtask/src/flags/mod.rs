@@ -153,7 +153,7 @@ pub(crate) struct CompareFlags {
 /// etcd on real nodes.
 ///
 /// The libraries are in a separate workspace, bench/peers, which is built first. Without `protoc`,
-/// raft-rs and etcd are skipped; without `etcd`, only etcd is. Takes several minutes.
+/// raft-rs and etcd are skipped; without `etcd`, only etcd is. Takes about 20 minutes.
 ///
 /// Exit status: 0 on success; 1 if a build or a run fails; 2 if `--out` cannot be used.
 #[derive(Args, Clone, Debug)]

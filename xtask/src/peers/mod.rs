@@ -3,6 +3,7 @@
 
 mod etcd;
 mod real;
+mod table;
 
 use crate::{
     algorithms::Catalogue,
