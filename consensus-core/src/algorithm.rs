@@ -391,6 +391,15 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         false
     }
 
+    /// Whether `later` tells its receiver everything that `delayed` does. A driver then drops
+    /// `delayed`, a message to the same node that [can wait](crate::Wire::can_wait).
+    #[doc(hidden)]
+    #[must_use]
+    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
+        let _ = (later, delayed);
+        false
+    }
+
     /// The leader or coordinator, as far as this node knows: the target that fault specifications
     /// call `leader` and `coordinator`. `None` if no node is special.
     fn leader(&self) -> Option<NodeId>;

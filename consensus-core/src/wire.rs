@@ -8,6 +8,12 @@
 //! Malformed input never gets past the decoder: lengths are checked before any allocation, there is
 //! no recursion, and no input causes a panic.
 
+mod splices;
+
+pub(crate) use splices::SPLICED_BYTES_MIN;
+#[doc(hidden)]
+pub use splices::Splices;
+
 use crate::{
     Ballot, Boot, ClientId, ClusterId, DiskId, GroupId, Index, Lsn, NodeId, Sequence, Token,
 };
@@ -83,6 +89,15 @@ pub trait Wire: Sized {
     /// Appends the encoded value to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
+    /// Like [`encode`](Self::encode), but may add large payloads to `splices` instead of copying
+    /// them to `out`.
+    #[doc(hidden)]
+    #[inline]
+    fn encode_spliced(&self, out: &mut Vec<u8>, splices: &mut Splices) {
+        let _ = splices;
+        self.encode(out);
+    }
+
     /// Decodes one value that spans all of `bytes`. Payloads are slices of `bytes`, not copies.
     ///
     /// # Errors
@@ -94,6 +109,14 @@ pub trait Wire: Sized {
 pub trait Field: Sized {
     /// Appends the encoded value to `out`.
     fn put(&self, out: &mut Vec<u8>);
+
+    /// Like [`put`](Self::put), for [`Wire::encode_spliced`].
+    #[doc(hidden)]
+    #[inline]
+    fn put_spliced(&self, out: &mut Vec<u8>, splices: &mut Splices) {
+        let _ = splices;
+        self.put(out);
+    }
 
     /// Decodes one value from the front of `input`.
     ///
@@ -357,6 +380,14 @@ impl Field for Bytes {
         put_payload(self, out);
     }
     #[inline]
+    fn put_spliced(&self, out: &mut Vec<u8>, splices: &mut Splices) {
+        if self.len() < SPLICED_BYTES_MIN {
+            return self.put(out);
+        }
+        put_varint(self.len() as u64, out);
+        splices.add(out, self.clone());
+    }
+    #[inline]
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         let count = input.count(1, "payload")?;
         input.slice(count, "payload")
@@ -478,6 +509,19 @@ macro_rules! codec {
                     $(Self::$variant { $($field),* } => {
                         out.push($kind);
                         $($crate::Field::put($field, out);)*
+                    })*
+                }
+            }
+            #[inline]
+            fn encode_spliced(
+                &self,
+                out: &mut $crate::__private::Vec<u8>,
+                _splices: &mut $crate::wire::Splices,
+            ) {
+                match self {
+                    $(Self::$variant { $($field),* } => {
+                        out.push($kind);
+                        $($crate::Field::put_spliced($field, out, _splices);)*
                     })*
                 }
             }

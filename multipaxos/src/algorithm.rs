@@ -250,6 +250,10 @@ impl Algorithm for MultiPaxos {
         event.can_wait()
     }
 
+    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
+        later.repeats_decision(delayed)
+    }
+
     fn entries(record: &Record) -> Option<&Run> {
         match record {
             Record::Accepted { run, .. } | Record::Learned { run } | Record::Kept { run, .. } => {

@@ -190,6 +190,14 @@ impl fmt::Debug for Message {
 }
 
 impl Message {
+    /// Whether `earlier` only announces chosen slots, which this message announces too.
+    pub(crate) fn repeats_decision(&self, earlier: &Self) -> bool {
+        let (Self::Accept { ballot, chosen, .. } | Self::Decide { ballot, chosen }) = self else {
+            return false;
+        };
+        matches!(earlier, Self::Decide { ballot: by, chosen: up_to } if by == ballot && up_to <= chosen)
+    }
+
     /// The sender's ballot, if only a leader sends this kind of message.
     #[inline]
     pub(crate) const fn led_by(&self) -> Option<Ballot> {

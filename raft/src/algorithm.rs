@@ -321,6 +321,10 @@ impl Algorithm for Raft {
         event.can_wait()
     }
 
+    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
+        later.repeats_commit(delayed)
+    }
+
     fn entries(record: &Record) -> Option<&Run> {
         match record {
             Record::Append { run } => Some(run),

@@ -547,8 +547,10 @@ impl fmt::Debug for Run {
     }
 }
 
-impl Field for Run {
-    fn put(&self, out: &mut Vec<u8>) {
+impl Run {
+    /// Encodes everything except the payloads, and returns their range in the shared buffer.
+    #[inline]
+    fn put_header(&self, out: &mut Vec<u8>) -> Range<usize> {
         wire::put_varint(self.first().0, out);
         self.epoch().put(out);
         self.previous().put(out);
@@ -557,10 +559,25 @@ impl Field for Run {
         for payload in self.iter() {
             wire::put_varint(payload.len() as u64, out);
         }
-        let (from, to) = (self.start(self.skip), self.start(self.skip + self.count));
+        self.start(self.skip)..self.start(self.skip + self.count)
+    }
+}
+
+impl Field for Run {
+    fn put(&self, out: &mut Vec<u8>) {
+        let payloads = self.put_header(out);
         // Leave room for the fields that follow, or their few bytes would force a reallocation.
-        out.reserve(to - from + 32);
-        out.extend_from_slice(&self.shared.payloads[from..to]);
+        out.reserve(payloads.len() + 32);
+        out.extend_from_slice(&self.shared.payloads[payloads]);
+    }
+
+    fn put_spliced(&self, out: &mut Vec<u8>, splices: &mut wire::Splices) {
+        if self.payload_bytes() < wire::SPLICED_BYTES_MIN {
+            return self.put(out);
+        }
+        let payloads = self.put_header(out);
+        let buffer = Bytes::from_owner(Buffer(self.shared.clone()));
+        splices.add(out, buffer.slice(payloads));
     }
 
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {

@@ -50,6 +50,10 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         }
     }
 
+    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
+        later.supersedes(delayed, H::Group::supersedes)
+    }
+
     /// Machines without a replica learn the leader only through transactions.
     fn elects_leader(config: &Config<H>) -> bool {
         config.is_replica()

@@ -60,6 +60,14 @@ pub enum Record<G, O> {
     },
 }
 
+impl<G, O> Message<G, O> {
+    /// Whether both messages belong to the group, and `within_group` holds for them. See
+    /// [`Algorithm::supersedes`](crate::Algorithm::supersedes).
+    pub(crate) fn supersedes(&self, delayed: &Self, within_group: fn(&G, &G) -> bool) -> bool {
+        matches!((self, delayed), (Self::Group(later), Self::Group(delayed)) if within_group(later, delayed))
+    }
+}
+
 const VERSION: u8 = 1;
 
 impl<G: Wire, O: Wire> Wire for Message<G, O> {

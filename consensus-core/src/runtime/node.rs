@@ -347,7 +347,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
             events: Vec::new(),
             release: None,
             sent: 0,
-            queued: Queued::default(),
+            queued: Queued::new(A::supersedes),
         },
         records: Records {
             disk: parts.disk,

@@ -4,6 +4,7 @@ use super::{reports::Reports, transport::Transport};
 use crate::{
     Lsn, NodeId, Outlet, Time, Wire,
     storage::{Append, Disk},
+    wire::Splices,
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::time::Duration;
@@ -11,6 +12,9 @@ use core::time::Duration;
 /// The maximum delay of a message that can wait. At 1,000 commands per second, the next message
 /// almost always comes sooner. A follower learns of a commit up to this much later.
 const DELAY_MAX: Duration = Duration::from_millis(5);
+
+/// Room for the header of a record, which would otherwise grow its buffer several times.
+const RESERVED_BYTES: usize = 128;
 
 /// Receives the output that the gate lets through.
 pub(super) struct Outbound<M, T, E> {
@@ -28,20 +32,22 @@ pub(super) struct Outbound<M, T, E> {
 pub(super) struct Queued<M> {
     /// Whether the transport holds messages that cannot wait.
     urgent: bool,
-    /// Messages that can wait, while there is no urgent one. They are withheld from the transport:
-    /// if groups share its queues, any group's next message would flush them and wake a replica
-    /// needlessly.
+    /// Messages that can wait. They are withheld from the transport: if groups share its queues,
+    /// any group's next message would flush them and wake a replica needlessly.
     late: Vec<(NodeId, M)>,
     /// When the messages in `late` must be sent.
     due: Option<Time>,
+    /// See [`Algorithm::supersedes`](crate::Algorithm::supersedes).
+    supersedes: fn(&M, &M) -> bool,
 }
 
-impl<M> Default for Queued<M> {
-    fn default() -> Self {
+impl<M> Queued<M> {
+    pub(super) const fn new(supersedes: fn(&M, &M) -> bool) -> Self {
         Self {
             urgent: false,
             late: Vec::new(),
             due: None,
+            supersedes,
         }
     }
 }
@@ -61,7 +67,10 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// next urgent one, or when their delay expires.
     pub(super) fn flush(&mut self, now: Time) {
         if self.sends(now) {
-            self.send_late();
+            self.sent += self.queued.late.len() as u64;
+            for (to, message) in self.queued.late.drain(..) {
+                self.transport.send(to, message);
+            }
             self.transport.flush();
             (self.queued.urgent, self.queued.due) = (false, None);
         } else if !self.queued.late.is_empty() && self.queued.due.is_none() {
@@ -69,9 +78,13 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
         }
     }
 
-    fn send_late(&mut self) {
-        for (to, message) in self.queued.late.drain(..) {
-            self.transport.send(to, message);
+    /// Sends the delayed messages to `to` ahead of `urgent`, unless it supersedes them.
+    fn send_late(&mut self, to: NodeId, urgent: &M) {
+        for (_, message) in self.queued.late.extract_if(.., |(node, _)| *node == to) {
+            if !(self.queued.supersedes)(urgent, &message) {
+                self.sent += 1;
+                self.transport.send(to, message);
+            }
         }
     }
 }
@@ -82,14 +95,14 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
         if to == self.node {
             return self.home.push(message);
         }
-        self.sent += 1;
-        if !self.queued.urgent {
-            if message.can_wait() {
-                return self.queued.late.push((to, message));
-            }
-            self.queued.urgent = true;
-            self.send_late();
+        if message.can_wait() {
+            return self.queued.late.push((to, message));
         }
+        self.queued.urgent = true;
+        if !self.queued.late.is_empty() {
+            self.send_late(to, &message);
+        }
+        self.sent += 1;
         self.transport.send(to, message);
     }
     #[inline]
@@ -113,9 +126,16 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) fn append(&mut self, append: Append) {
-        self.bytes += append.bytes.len() as u64;
-        self.disk.append(append);
+    /// An empty batch that starts with record `first`.
+    pub(super) fn begin(&mut self, first: Lsn) -> Append {
+        let mut append = Append::in_buffer(self.reports.group(), first, self.disk.buffer());
+        append.bytes.reserve(RESERVED_BYTES);
+        append
+    }
+
+    pub(super) fn append(&mut self, append: Append, splices: Splices) {
+        self.bytes += (append.bytes.len() + splices.bytes()) as u64;
+        self.disk.append_spliced(append, splices);
     }
 }
 
@@ -151,17 +171,36 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_message_that_can_wait_leaves_with_the_next_or_after_a_while() {
-        let mut outbound = Outbound::<Message, _, ()> {
+    fn outbound(supersedes: fn(&Message, &Message) -> bool) -> Outbound<Message, Packets, ()> {
+        Outbound {
             node: NodeId(1),
             home: Vec::new(),
             transport: Packets::default(),
             events: Vec::new(),
             release: None,
             sent: 0,
-            queued: Queued::default(),
-        };
+            queued: Queued::new(supersedes),
+        }
+    }
+
+    #[test]
+    fn a_delayed_message_is_dropped_only_for_the_node_that_gets_its_successor() {
+        let mut outbound = outbound(|_, _| true);
+        for node in 2..=4 {
+            outbound.message(NodeId(node), Message::Announce { round: node.into() });
+        }
+        for node in 2..=3 {
+            outbound.message(NodeId(node), Message::Vote { round: 9 });
+        }
+        outbound.flush(Time::ZERO);
+        let vote = || Message::Vote { round: 9 };
+        let expected = vec![vote(), vote(), Message::Announce { round: 4 }];
+        assert_eq!((outbound.transport.1, outbound.sent), (vec![expected], 3));
+    }
+
+    #[test]
+    fn a_message_that_can_wait_leaves_with_the_next_or_after_a_while() {
+        let mut outbound = outbound(|_, _| false);
         let start = Time::ZERO;
         outbound.message(NodeId(2), Message::Announce { round: 1 });
         outbound.flush(start);

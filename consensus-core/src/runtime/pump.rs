@@ -489,7 +489,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // records.
         self.gate
             .open(durable, &mut self.effects, &mut self.outbound);
-        let deferred = self.records.reports.take_deferred();
+        let mut deferred = self.records.reports.deferred();
         let waits = &mut self.records.in_flight;
         let mut newest = None;
         while let Some((last, since)) = waits.pop_front_if(|(last, _)| *last <= durable) {
@@ -499,6 +499,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.counters.sync_ns.span(synced.since(since));
             newest = Some((synced, since));
         }
+        deferred.clear();
+        drop(deferred);
         if let Some((synced, written)) = newest {
             self.timeout_scaler.on_synced(synced, written);
         }

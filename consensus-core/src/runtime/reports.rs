@@ -6,9 +6,8 @@ use crate::{
     storage::{Completion, DiskFailure},
 };
 use alloc::vec::Vec;
-use core::mem;
 use std::sync::{
-    Arc, Condvar, Mutex, PoisonError,
+    Arc, Condvar, Mutex, MutexGuard, PoisonError,
     atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 use tokio::{sync::Notify, time::Instant};
@@ -84,9 +83,9 @@ impl Reports {
         self.shared.can_wait.store(!is_needed, SeqCst);
     }
 
-    /// Takes the reports that did not wake the node, with their arrival times.
-    pub(super) fn take_deferred(&self) -> Vec<(Lsn, Instant)> {
-        mem::take(&mut *lock(&self.shared.deferred))
+    /// The reports that did not wake the node, with their arrival times. The caller clears them.
+    pub(super) fn deferred(&self) -> MutexGuard<'_, Vec<(Lsn, Instant)>> {
+        lock(&self.shared.deferred)
     }
 
     /// The number of progress reports, one per sync.

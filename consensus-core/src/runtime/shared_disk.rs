@@ -4,6 +4,7 @@ use super::{event_count::lock, reports::Reports};
 use crate::{
     GroupId, Lsn,
     storage::{Append, Completion, Disk, DiskFailure, RecordReader, Recovered},
+    wire::Splices,
 };
 use alloc::{
     boxed::Box,
@@ -334,12 +335,16 @@ impl GroupDisk {
 
 impl Disk for GroupDisk {
     fn append(&mut self, append: Append) {
+        self.append_spliced(append, Splices::default());
+    }
+
+    fn append_spliced(&mut self, append: Append, splices: Splices) {
         debug_assert_eq!(append.group, self.group);
         if append.count() == 0 {
             return;
         }
-        self.note(append.last(), append.bytes.len());
-        lock(&self.common().disk).append(append);
+        self.note(append.last(), append.bytes.len() + splices.bytes());
+        lock(&self.common().disk).append_spliced(append, splices);
     }
 
     fn write_anew(&mut self, append: Append) -> bool {

@@ -1,7 +1,7 @@
 //! [`Algorithm`] for a sharded cluster, as simulations use it.
 
 use super::{
-    CommitAlgorithm, Config, Options, Sharded, ShardedInvariants, Timer,
+    CommitAlgorithm, Config, Message, Options, Sharded, ShardedInvariants, Timer,
     store::{Limits, StoreService},
 };
 use crate::{
@@ -34,6 +34,19 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         node: NodeId,
     ) -> Result<Config<G, C>, String> {
         Config::new(options, members, node)
+    }
+
+    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
+        match (later, delayed) {
+            (
+                Message::Replica { shard, message },
+                Message::Replica {
+                    shard: of,
+                    message: delayed,
+                },
+            ) => shard == of && message.supersedes(delayed, G::supersedes),
+            _ => false,
+        }
     }
 
     fn service(

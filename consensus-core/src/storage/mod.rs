@@ -22,7 +22,7 @@ pub mod wal;
 pub use memory::MemoryDisk;
 pub use records::{GroupRecords, RecordReader};
 
-use crate::{GroupId, Lsn};
+use crate::{GroupId, Lsn, wire::Splices};
 use alloc::{string::String, sync::Arc, vec::Vec};
 use bytes::Bytes;
 
@@ -158,6 +158,13 @@ pub trait Completion: Send + 'static {
 pub trait Disk: Send + 'static {
     /// Queues records in order, without blocking.
     fn append(&mut self, append: Append);
+    /// Like [`append`](Self::append), for records whose large payloads are in `splices`. The
+    /// offsets in [`Append::ends`] include those. Default: copies them into the batch.
+    #[doc(hidden)]
+    fn append_spliced(&mut self, mut append: Append, splices: Splices) {
+        splices.copy_into(&mut append.bytes);
+        self.append(append);
+    }
     /// Releases the records of `group` before `before`, which will not be read again.
     fn release(&mut self, group: GroupId, before: Lsn);
     /// Queues records that atomically replace all earlier ones of their group: a crash leaves

@@ -286,7 +286,10 @@ impl ClientConnection {
         };
         let request = request(id);
         let most = self.frame_bytes_max;
-        match self.queue.push(most, |out| request.encode(out)) {
+        match self
+            .queue
+            .push(most, |out, splices| request.encode_spliced(out, splices))
+        {
             Pushed::Queued { .. } => {}
             Pushed::Closed => return Err(lost()),
             Pushed::Oversize(size) => return Err(CallError::TooLarge { size, limit: most }),

@@ -322,12 +322,11 @@ async fn read(
 }
 
 /// Splits a frame into its group ID and its message.
-fn split(mut frame: Bytes) -> Result<(GroupId, Bytes), CloseReason> {
-    let mut input = Decoder::new(frame.clone());
+fn split(frame: Bytes) -> Result<(GroupId, Bytes), CloseReason> {
+    let mut input = Decoder::new(frame);
     let group = GroupId::take(&mut input);
     let group = group.map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))?;
-    let message = frame.split_off(frame.len() - input.remaining());
-    Ok((group, message))
+    Ok((group, input.rest()))
 }
 
 /// Returns the counter of a reason to drop the messages for `group`, if there is one.

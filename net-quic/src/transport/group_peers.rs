@@ -84,10 +84,11 @@ impl<M: Wire> Peers<M> {
         }
         let class = message.class();
         let most = peer.frame_bytes_max.load(Relaxed) as usize;
-        let pushed = peer.queues[place(class)].push(room.unwrap_or(most).min(most), |out| {
-            group.put(out);
-            message.encode(out);
-        });
+        let pushed =
+            peer.queues[place(class)].push(room.unwrap_or(most).min(most), |out, splices| {
+                group.put(out);
+                message.encode_spliced(out, splices);
+            });
         match pushed {
             Pushed::Queued { bytes, dropped } => {
                 queues[place(class)] = true;

@@ -3,11 +3,11 @@
 
 use crate::transport::frame::PREFIX;
 use bytes::{Buf, Bytes};
+use consensus_core::wire::Splices;
 use quinn::{SendStream, VarInt};
 use std::{
     collections::VecDeque,
     pin::pin,
-    slice,
     sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
 };
@@ -31,19 +31,103 @@ struct State {
     stream: Option<SendStream>,
     /// Incremented for each new stream, so that the previous stream's writer exits.
     epoch: u64,
-    /// Frames not yet offered to the stream. Bytes before `start` have been dropped.
-    queue: Vec<u8>,
-    start: usize,
-    sizes: VecDeque<usize>,
-    /// Size of the last batch, used to preallocate the next one.
-    last_batch_bytes: usize,
+    waiting: Waiting,
     /// The unwritten remainder of the current batch. Never dropped, because that could truncate a
-    /// frame. The stream holds on to this buffer until the peer acknowledges it, which avoids a
+    /// frame. The stream holds on to these buffers until the peer acknowledges them, which avoids a
     /// copy.
-    writing: Bytes,
+    writing: Vec<Bytes>,
     /// While set, only the drain task polls the stream.
     is_blocked: bool,
     limit: usize,
+}
+
+/// Frames that have not been offered to the stream yet.
+#[derive(Debug, Default)]
+struct Waiting {
+    /// The frames without their large payloads. Bytes before `start` have been dropped.
+    buffer: Vec<u8>,
+    start: usize,
+    /// The size of each frame in `buffer`.
+    sizes: VecDeque<usize>,
+    /// The large payloads, each with its offset in `buffer`. All peers and the log share them.
+    payloads: VecDeque<(usize, Bytes)>,
+    payload_bytes: usize,
+    /// The size of the last batch's buffer, used to preallocate the next one.
+    last_batch_bytes: usize,
+}
+
+impl Waiting {
+    const fn bytes(&self) -> usize {
+        self.buffer.len() - self.start + self.payload_bytes
+    }
+
+    /// Adds a frame and returns its size with the prefix, or its length if that exceeds `most`.
+    fn push(
+        &mut self,
+        most: usize,
+        encode: impl FnOnce(&mut Vec<u8>, &mut Splices),
+    ) -> Result<usize, usize> {
+        if self.buffer.capacity() == 0 {
+            self.buffer.reserve_exact(self.last_batch_bytes);
+        }
+        let (begin, mut splices) = (self.buffer.len(), Splices::default());
+        self.buffer.extend_from_slice(&[0; PREFIX]);
+        encode(&mut self.buffer, &mut splices);
+        let size = self.buffer.len() - begin;
+        let length = size - PREFIX + splices.bytes();
+        let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= most) else {
+            self.buffer.truncate(begin);
+            return Err(length);
+        };
+        self.buffer[begin..begin + PREFIX].copy_from_slice(&prefix.to_le_bytes());
+        self.sizes.push_back(size);
+        if splices.bytes() > 0 {
+            self.payload_bytes += splices.bytes();
+            self.payloads.extend(splices.into_payloads());
+        }
+        Ok(PREFIX + length)
+    }
+
+    /// Drops the oldest frames until the rest fit into `limit`, but never the newest. Returns how
+    /// many were dropped.
+    fn trim(&mut self, limit: usize) -> usize {
+        let mut dropped = 0;
+        while self.bytes() > limit && self.sizes.len() > 1 {
+            self.start += self.sizes.pop_front().unwrap_or(0);
+            // A payload follows its frame's prefix, so one at `start` ends the dropped frame.
+            let start = self.start;
+            while let Some((_, payload)) = self.payloads.pop_front_if(|(at, _)| *at <= start) {
+                self.payload_bytes -= payload.len();
+            }
+            dropped += 1;
+        }
+        if self.start > limit {
+            let start = std::mem::take(&mut self.start);
+            self.buffer.drain(..start);
+            self.payloads.iter_mut().for_each(|(at, _)| *at -= start);
+        }
+        dropped
+    }
+
+    /// Moves all frames to `chunks`.
+    fn take(&mut self, chunks: &mut Vec<Bytes>) {
+        let mut buffer = Bytes::from(std::mem::take(&mut self.buffer));
+        buffer.advance(self.start);
+        self.last_batch_bytes = buffer.len().min(RESERVED);
+        for (at, payload) in self.payloads.drain(..) {
+            let before = buffer.split_to(at - std::mem::replace(&mut self.start, at));
+            chunks.extend([before, payload]);
+        }
+        chunks.push(buffer);
+        self.clear();
+    }
+
+    fn clear(&mut self) {
+        self.buffer.clear();
+        self.sizes.clear();
+        self.payloads.clear();
+        (self.start, self.payload_bytes) = (0, 0);
+    }
 }
 
 /// The result of adding a frame.
@@ -63,14 +147,17 @@ pub(crate) enum Pushed {
 #[derive(Debug)]
 pub(crate) struct LastFrames {
     stream: SendStream,
-    rest: Bytes,
+    rest: Vec<Bytes>,
 }
 
 impl LastFrames {
     /// Writes the remainder, unless the connection closes first.
     pub(crate) async fn write(self) {
-        let Self { mut stream, rest } = self;
-        let _ = stream.write_chunk(rest).await;
+        let Self {
+            mut stream,
+            mut rest,
+        } = self;
+        let _ = stream.write_all_chunks(&mut rest).await;
     }
 }
 
@@ -88,11 +175,8 @@ impl SendQueue {
             state: Mutex::new(State {
                 stream: None,
                 epoch: 0,
-                queue: Vec::new(),
-                start: 0,
-                sizes: VecDeque::new(),
-                last_batch_bytes: 0,
-                writing: Bytes::new(),
+                waiting: Waiting::default(),
+                writing: Vec::new(),
                 is_blocked: false,
                 limit,
             }),
@@ -140,48 +224,35 @@ impl SendQueue {
     }
 
     /// Appends a frame that `encode` writes. `most` is the longest payload allowed.
-    pub(crate) fn push(&self, most: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Pushed {
+    pub(crate) fn push(
+        &self,
+        most: usize,
+        encode: impl FnOnce(&mut Vec<u8>, &mut Splices),
+    ) -> Pushed {
         let mut state = self.lock();
         if state.stream.is_none() {
             return Pushed::Closed;
         }
-        if state.queue.capacity() == 0 {
-            let last_batch_bytes = state.last_batch_bytes;
-            state.queue.reserve_exact(last_batch_bytes);
+        let limit = state.limit;
+        match state.waiting.push(most, encode) {
+            Ok(bytes) => {
+                let dropped = state.waiting.trim(limit);
+                Pushed::Queued { bytes, dropped }
+            }
+            Err(length) => Pushed::Oversize(length),
         }
-        let begin = state.queue.len();
-        state.queue.extend_from_slice(&[0; PREFIX]);
-        encode(&mut state.queue);
-        let bytes = state.queue.len() - begin;
-        let length = bytes - PREFIX;
-        let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= most) else {
-            state.queue.truncate(begin);
-            return Pushed::Oversize(length);
-        };
-        state.queue[begin..begin + PREFIX].copy_from_slice(&prefix.to_le_bytes());
-        state.sizes.push_back(bytes);
-        let mut dropped = 0;
-        while state.queue.len() - state.start > state.limit && state.sizes.len() > 1 {
-            state.start += state.sizes.pop_front().unwrap_or(0);
-            dropped += 1;
-        }
-        if state.start > state.limit {
-            let start = std::mem::take(&mut state.start);
-            state.queue.drain(..start);
-        }
-        Pushed::Queued { bytes, dropped }
     }
 
     /// Bytes that the stream has not accepted yet.
     pub(crate) fn unsent(&self) -> usize {
         let state = self.lock();
-        state.queue.len() - state.start + state.writing.len()
+        state.waiting.bytes() + state.writing.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Whether the waiting frames exceed `eighths`/8 of the limit.
     pub(crate) fn is_above(&self, eighths: usize) -> bool {
         let state = self.lock();
-        state.queue.len() - state.start > state.limit / 8 * eighths
+        state.waiting.bytes() > state.limit / 8 * eighths
     }
 
     /// The epoch of the current or most recent stream.
@@ -267,9 +338,7 @@ impl State {
     }
 
     fn clear(&mut self) {
-        self.queue.clear();
-        self.start = 0;
-        self.sizes.clear();
+        self.waiting.clear();
         self.writing.clear();
         self.is_blocked = false;
     }
@@ -280,19 +349,15 @@ impl State {
         };
         loop {
             if self.writing.is_empty() {
-                if self.sizes.is_empty() {
+                if self.waiting.sizes.is_empty() {
                     return Pump::Done;
                 }
-                self.writing = std::mem::take(&mut self.queue).into();
-                self.writing.advance(std::mem::take(&mut self.start));
-                self.last_batch_bytes = self.writing.len().min(RESERVED);
-                self.sizes.clear();
+                self.waiting.take(&mut self.writing);
             }
             // `write_chunks` is cancel safe: if it is pending, nothing was written.
-            let rest = slice::from_mut(&mut self.writing);
-            let wrote = pin!(stream.write_chunks(rest)).poll(context);
+            let wrote = pin!(stream.write_chunks(&mut self.writing)).poll(context);
             match wrote {
-                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Ok(_)) => self.writing.retain(|chunk| !chunk.is_empty()),
                 Poll::Ready(Err(_)) => {
                     // The connection is lost. Its own task detects and reports that.
                     self.clear();
@@ -308,7 +373,42 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::frame::FrameSplitter;
+    use consensus_core::{Decoder, Field};
     use tokio::task::yield_now;
+
+    #[test]
+    fn a_full_queue_drops_whole_frames_together_with_their_shared_payloads() {
+        let sizes = [
+            20_000, 9, 30_000, 30_000, 15_000, 15_000, 15_000, 15_000, 20_000,
+        ];
+        let values = (0..)
+            .zip(sizes)
+            .map(|(fill, size)| Bytes::from(vec![fill; size]));
+        let values: Vec<_> = values.collect();
+        for count in 1..=values.len() {
+            let (mut waiting, mut dropped) = (Waiting::default(), 0);
+            for value in &values[..count] {
+                let encode = |out: &mut _, splices: &mut _| value.put_spliced(out, splices);
+                assert!(
+                    waiting.push(value.len(), encode).is_err(),
+                    "it has a length"
+                );
+                waiting.push(usize::MAX, encode).unwrap();
+                dropped += waiting.trim(40_000);
+            }
+            let (bytes, mut chunks) = (waiting.bytes(), Vec::new());
+            waiting.take(&mut chunks);
+            assert!(bytes <= 40_000 && bytes == chunks.concat().len());
+            let mut frames = FrameSplitter::new(u32::MAX);
+            frames.add(chunks.concat().into());
+            for value in &values[dropped..count] {
+                let mut frame = Decoder::new(frames.next().unwrap().unwrap());
+                assert_eq!(<Bytes as Field>::take(&mut frame).as_ref(), Ok(value));
+            }
+            assert!(frames.next().unwrap().is_none() && !frames.is_inside());
+        }
+    }
 
     /// Otherwise nothing would be written to the node until it reconnected.
     #[tokio::test]

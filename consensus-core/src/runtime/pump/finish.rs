@@ -2,9 +2,9 @@
 
 use super::{Application, Pump};
 use crate::{
-    Algorithm, GroupId, Lsn, Time, Wire, rest,
+    Algorithm, Lsn, Time, Wire, rest,
     runtime::{Transport, invariants},
-    storage::Append,
+    wire::Splices,
 };
 use core::{fmt, mem};
 use std::sync::atomic::Ordering::SeqCst;
@@ -102,23 +102,24 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if !self.effects.has_records() {
             return;
         }
-        let group: GroupId = self.records.reports.group();
         let (last, forced, records) = self.effects.take_records();
         let first = Lsn(last.0 + 1 - records.len() as u64);
         let keeps = self.records.disk.keeps();
-        let mut append = Append::in_buffer(group, first, self.records.disk.buffer());
+        let (mut append, mut splices) = (self.records.begin(first), Splices::default());
         self.counters.records.add(records.len() as u64);
         for record in records {
-            if append.bytes.len() > APPEND_BYTES {
-                let buffer = self.records.disk.buffer();
-                let next = Append::in_buffer(group, append.last().next(), buffer);
-                self.records.append(mem::replace(&mut append, next));
+            if append.bytes.len() + splices.bytes() > APPEND_BYTES {
+                let next = self.records.begin(append.last().next());
+                let full = mem::replace(&mut append, next);
+                self.records.append(full, mem::take(&mut splices));
             }
-            append.push(|bytes| {
-                if keeps {
-                    record.encode(bytes);
-                }
-            });
+            if keeps {
+                record.encode_spliced(&mut append.bytes, &mut splices);
+            }
+            let end = u32::try_from(append.bytes.len() + splices.bytes());
+            append
+                .ends
+                .push(end.expect("a record is shorter than 2 GiB"));
         }
         // Only the last append is forced. The earlier ones are written and synced no later than it.
         append.forced = forced;
@@ -126,7 +127,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.counters.forced_writes.add(1);
             self.records.in_flight.push_back((last, now));
         }
-        self.records.append(append);
+        self.records.append(append, splices);
         self.counters.record_bytes.set(self.records.bytes);
     }
 

@@ -3,10 +3,11 @@
 //! All of the writer's waits are here. On a thread they block. In a simulation they yield until the
 //! next tick and check again.
 
-use super::super::Append;
+use super::{super::Append, layout::GroupBuffer};
 use crate::{
     GroupId, Lsn,
     platform::{self, Simulated},
+    wire::Splices,
 };
 use core::{future::poll_fn, task::Poll};
 use std::{
@@ -21,7 +22,7 @@ use std::{
 
 #[derive(Debug)]
 pub(super) enum Command {
-    Append(Append),
+    Append(Append, Splices),
     /// Records that replace all earlier ones of their group.
     Rewrite(Append),
     Release(GroupId, Lsn),
@@ -30,7 +31,7 @@ pub(super) enum Command {
 impl Command {
     pub(super) const fn group(&self) -> GroupId {
         match self {
-            Self::Append(append) | Self::Rewrite(append) => append.group,
+            Self::Append(append, _) | Self::Rewrite(append) => append.group,
             Self::Release(group, _) => *group,
         }
     }
@@ -38,9 +39,23 @@ impl Command {
     /// Bytes of its records.
     pub(super) const fn bytes(&self) -> usize {
         match self {
-            Self::Append(append) | Self::Rewrite(append) => append.bytes.len(),
+            Self::Append(append, splices) => append.bytes.len() + splices.bytes(),
+            Self::Rewrite(append) => append.bytes.len(),
             Self::Release(..) => 0,
         }
+    }
+
+    pub(super) const fn records(&self) -> Option<&Append> {
+        match self {
+            Self::Append(append, _) | Self::Rewrite(append) => Some(append),
+            Self::Release(..) => None,
+        }
+    }
+
+    /// The encoded size of its records in a write group.
+    pub(super) fn cost(&self) -> u64 {
+        let cost = |append: &Append| GroupBuffer::cost(append.count(), self.bytes());
+        self.records().map_or(0, cost)
     }
 }
 

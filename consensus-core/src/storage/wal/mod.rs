@@ -130,12 +130,12 @@ pub use read::{
 pub use recover::TornTail;
 
 use super::{Append, Completion, Disk, GroupRecords, RecordReader, files::Files};
-use crate::{ClusterId, GroupId, Lsn, NodeId, platform};
+use crate::{ClusterId, GroupId, Lsn, NodeId, platform, wire::Splices};
 use executor::Executor;
 use inbox::{Command, Inbox};
 use index::Reader;
 use kept::Wanted;
-use layout::{FILE_MAX, GroupBuffer};
+use layout::FILE_MAX;
 use std::{
     boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration, vec::Vec,
 };
@@ -299,10 +299,10 @@ impl Wal {
         }
     }
 
-    fn hand_over(&mut self, append: Append, command: fn(Append) -> Command) {
-        if append.count() == 0 {
+    fn hand_over(&mut self, command: Command) {
+        let Some(append) = command.records().filter(|append| append.count() > 0) else {
             return;
-        }
+        };
         let last = self.last.entry(append.group).or_default();
         assert_eq!(
             append.first,
@@ -311,12 +311,12 @@ impl Wal {
             append.group
         );
         assert!(
-            GroupBuffer::cost(&append) <= FILE_MAX / 2,
+            command.cost() <= FILE_MAX / 2,
             "a batch is bounded by the driver"
         );
         *last = append.last();
-        let (forced, bytes) = (append.forced, append.bytes.len());
-        self.inbox.push(command(append), forced, bytes);
+        let (forced, bytes) = (append.forced, command.bytes());
+        self.inbox.push(command, forced, bytes);
     }
 }
 
@@ -324,7 +324,11 @@ impl Disk for Wal {
     /// # Panics
     /// If the LSNs do not follow the group's last record, or the batch exceeds 2²⁹ bytes.
     fn append(&mut self, append: Append) {
-        self.hand_over(append, Command::Append);
+        self.append_spliced(append, Splices::default());
+    }
+
+    fn append_spliced(&mut self, append: Append, splices: Splices) {
+        self.hand_over(Command::Append(append, splices));
     }
 
     /// # Panics
@@ -336,7 +340,7 @@ impl Disk for Wal {
         let released = self.released.entry(append.group).or_default();
         *released = append.first.max(*released);
         self.reader.index.release(append.group, append.first);
-        self.hand_over(append, Command::Rewrite);
+        self.hand_over(Command::Rewrite(append));
         true
     }
 

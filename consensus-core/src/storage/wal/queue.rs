@@ -115,13 +115,13 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Lsn, storage::Append};
+    use crate::{Lsn, storage::Append, wire::Splices};
     use std::vec::Vec;
 
     fn record(group: u32, lsn: u64, bytes: usize) -> Command {
         let mut append = Append::new(GroupId(group), Lsn(lsn));
         append.push(|out| out.resize(bytes, 7));
-        Command::Append(append)
+        Command::Append(append, Splices::default())
     }
 
     /// Runs one sync. Returns the group and LSN of each record in it, and its size.
@@ -130,7 +130,7 @@ mod tests {
         let (mut records, mut bytes) = (Vec::new(), 0);
         while let Some(command) = queue.pop() {
             bytes += command.bytes();
-            if let Command::Append(append) = command {
+            if let Some(append) = command.records() {
                 records.push((append.group.0, append.first.0));
             }
         }

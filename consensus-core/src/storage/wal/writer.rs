@@ -11,6 +11,7 @@ use super::{
 use crate::{
     GroupId, Lsn,
     storage::{Append, Completion, DiskFailure, unlinked::STEP_BYTES},
+    wire::Splices,
 };
 use std::{
     boxed::Box,
@@ -85,10 +86,10 @@ pub(super) struct State {
 }
 
 impl State {
-    fn append(&mut self, append: Append) {
-        self.bytes += append.bytes.len();
+    fn append(&mut self, append: Append, splices: Splices) {
+        self.bytes += append.bytes.len() + splices.bytes();
         note(&mut self.written, &append);
-        self.group.append(append);
+        self.group.append_spliced(append, splices);
     }
 
     fn release(&mut self, group: GroupId, before: Lsn) {
@@ -192,22 +193,19 @@ impl Writer {
         let room = self.segment.length.saturating_sub(self.segment.end);
         let mut first = true;
         while let Some(command) = state.waiting.front() {
-            let cost = match command {
-                Command::Append(append) | Command::Rewrite(append) => GroupBuffer::cost(append),
-                Command::Release(..) => 0,
-            };
+            let cost = command.cost();
             // The first command may exceed a segment, and then gets a segment of its own size.
             if !first && state.group.length() + cost > room {
                 break;
             }
             first = false;
             match state.waiting.pop() {
-                Some(Command::Append(append)) => state.append(append),
+                Some(Command::Append(append, splices)) => state.append(append, splices),
                 Some(Command::Rewrite(append)) => {
                     // Append and release share one write group, so a crash leaves either the old
                     // records or the new ones.
                     let (group, before) = (append.group, append.first);
-                    state.append(append);
+                    state.append(append, Splices::default());
                     state.release(group, before);
                 }
                 Some(Command::Release(group, before)) => state.release(group, before),

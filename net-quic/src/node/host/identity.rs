@@ -31,6 +31,7 @@ use consensus_core::{
     runtime::{Inbox, Transport},
     service::Group,
     sorted::SortedMap,
+    wire::Splices,
 };
 use std::{
     cmp::Ordering,
@@ -283,6 +284,16 @@ pub(super) struct Addressed<M> {
     message: Result<M, DecodeError>,
 }
 
+impl<M> Addressed<M> {
+    /// Encodes both identities, and returns the message. Only received ones can hold an error.
+    fn put_header(&self, out: &mut Vec<u8>) -> Option<&M> {
+        out.extend_from_slice(&self.to.device.to_le_bytes());
+        out.extend_from_slice(&self.to.number.to_le_bytes());
+        self.sender.put(out);
+        self.message.as_ref().ok()
+    }
+}
+
 impl<M: Wire> Wire for Addressed<M> {
     const VERSION: u8 = M::VERSION;
     const KINDS: &'static [&'static str] = M::KINDS;
@@ -304,12 +315,14 @@ impl<M: Wire> Wire for Addressed<M> {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to.device.to_le_bytes());
-        out.extend_from_slice(&self.to.number.to_le_bytes());
-        self.sender.put(out);
-        // Only received messages can hold an error.
-        if let Ok(message) = &self.message {
+        if let Some(message) = self.put_header(out) {
             message.encode(out);
+        }
+    }
+
+    fn encode_spliced(&self, out: &mut Vec<u8>, splices: &mut Splices) {
+        if let Some(message) = self.put_header(out) {
+            message.encode_spliced(out, splices);
         }
     }
 

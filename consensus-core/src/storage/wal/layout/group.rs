@@ -1,7 +1,7 @@
 //! A write group and its frames, encoded by [`GroupBuffer`] and decoded by [`GroupHeader`].
 
 use super::{Flaw, VERSION, align, u32_at, u64_at};
-use crate::{GroupId, Lsn, storage::Append};
+use crate::{GroupId, Lsn, storage::Append, wire::Splices};
 use std::vec::Vec;
 
 const GROUP_MAGIC: u32 = u32::from_le_bytes(*b"grp\x01");
@@ -22,13 +22,30 @@ const KIND_RELEASE: u8 = 2;
 /// cost as much as checksumming it.
 const LARGE: usize = 32 << 10;
 
+/// The records of a large append.
+#[derive(Debug)]
+struct Large {
+    buffer: Vec<u8>,
+    splices: Splices,
+}
+
+impl Large {
+    const fn bytes(&self) -> usize {
+        self.buffer.len() + self.splices.bytes()
+    }
+
+    fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        self.splices.pieces(&self.buffer)
+    }
+}
+
 /// A write group that is being assembled. The buffer is reused for every write group.
 #[derive(Debug, Default)]
 pub(in super::super) struct GroupBuffer {
     /// Everything except large appends, plus the padding once the write group is finished.
     bytes: Vec<u8>,
     /// Large appends, each with the offset in `bytes` at which it is inserted.
-    large: Vec<(usize, Vec<u8>)>,
+    large: Vec<(usize, Large)>,
     /// Large buffers whose small content was copied. They are recycled, or the next large append
     /// would need a new allocation.
     copied: Vec<Vec<u8>>,
@@ -42,7 +59,7 @@ pub(in super::super) struct GroupBuffer {
 #[derive(Debug)]
 pub(in super::super) struct Finished<'a> {
     bytes: &'a [u8],
-    large: &'a [(usize, Vec<u8>)],
+    large: &'a [(usize, Large)],
     pub(in super::super) chain: u32,
 }
 
@@ -53,11 +70,10 @@ impl Finished<'_> {
         let ends = self.large.iter().map(|(at, _)| *at);
         let inline = begins.zip(ends.chain([self.bytes.len()]));
         let inline = inline.map(|(begin, end)| &self.bytes[begin..end]);
-        let large = self.large.iter().map(|(_, bytes)| Some(&bytes[..]));
-        inline
-            .zip(large.chain([None]))
-            .flat_map(|(inline, large)| [Some(inline), large])
-            .flatten()
+        let large = self.large.iter().map(|(_, large)| Some(large));
+        inline.zip(large.chain([None])).flat_map(|(inline, large)| {
+            core::iter::once(inline).chain(large.into_iter().flat_map(Large::pieces))
+        })
     }
 
     /// The length in bytes, including padding.
@@ -85,29 +101,36 @@ impl GroupBuffer {
 
     /// The current length in bytes.
     pub(in super::super) fn length(&self) -> u64 {
-        let large: usize = self.large.iter().map(|(_, bytes)| bytes.len()).sum();
+        let large: usize = self.large.iter().map(|(_, large)| large.bytes()).sum();
         (self.inline + large) as u64
     }
 
-    /// The encoded size of `append`.
-    pub(in super::super) fn cost(append: &Append) -> u64 {
-        (FRAME_FIXED + 4 * append.count() + append.bytes.len()) as u64
+    /// The encoded size of an append of `count` records with `bytes` in total.
+    pub(in super::super) const fn cost(count: usize, bytes: usize) -> u64 {
+        (FRAME_FIXED + 4 * count + bytes) as u64
     }
 
+    #[cfg(test)]
     pub(in super::super) fn append(&mut self, append: Append) {
-        let body = (4 * append.count() + append.bytes.len()) as u32;
+        self.append_spliced(append, Splices::default());
+    }
+
+    pub(in super::super) fn append_spliced(&mut self, append: Append, splices: Splices) {
+        let body = (4 * append.count() + append.bytes.len() + splices.bytes()) as u32;
         let count = append.count() as u32;
         self.frame(KIND_RECORDS, body, append.group, count, append.first);
         for end in &append.ends {
             self.bytes.extend_from_slice(&end.to_le_bytes());
         }
-        if append.bytes.len() < LARGE {
+        if append.bytes.len() < LARGE && splices.bytes() == 0 {
             self.bytes.extend_from_slice(&append.bytes);
             if append.bytes.capacity() >= LARGE {
                 self.copied.push(append.bytes);
             }
         } else {
-            self.large.push((self.bytes.len(), append.bytes));
+            let buffer = append.bytes;
+            self.large
+                .push((self.bytes.len(), Large { buffer, splices }));
         }
         self.inline = self.bytes.len();
     }
@@ -131,7 +154,7 @@ impl GroupBuffer {
     pub(in super::super) fn spent(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.bytes.clear();
         self.inline = 0;
-        let large = self.large.drain(..).map(|(_, bytes)| bytes);
+        let large = self.large.drain(..).map(|(_, large)| large.buffer);
         large.chain(self.copied.drain(..))
     }
 
@@ -157,7 +180,7 @@ impl GroupBuffer {
             }
             tail = crc32c::crc32c_append(tail, &self.bytes[at + 4..end]);
             if let Some((_, body)) = body {
-                tail = crc32c::crc32c_append(tail, body);
+                tail = body.pieces().fold(tail, crc32c::crc32c_append);
             }
             self.bytes[at..at + 4].copy_from_slice(&tail.to_le_bytes());
             at = end;
