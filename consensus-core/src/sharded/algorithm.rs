@@ -180,7 +180,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
 
     /// Every shard needs a majority of its replicas, and the shards are on different machines.
     fn needed(options: &Options<G, C>, members: &Members) -> usize {
-        let replicas = options.replicas.unwrap_or(members.count());
+        // A starting node asks before `config` has rejected more replicas than members.
+        let replicas = options.replicas.unwrap_or(usize::MAX).min(members.count());
         members.count() + majority(replicas) - replicas
     }
 

@@ -102,3 +102,13 @@ fn a_machine_does_not_start_with_another_number_of_shards() {
     }
     assert!(Machine::start(&options(3), 2, machine.crashed()).is_ok());
 }
+
+/// Regression: the count of needed machines overflowed.
+#[test]
+fn more_replicas_than_machines_are_an_error_and_no_panic() {
+    let members = Members::new([NodeId(1)]).expect("one member");
+    let mut options = one_shard();
+    options.replicas = Some(5);
+    assert_eq!(Shards::needed(&options, &members), 1);
+    assert!(Shards::config(&options, &members, NodeId(1)).is_err());
+}
