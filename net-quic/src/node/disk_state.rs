@@ -9,7 +9,8 @@
 //! 3. While the node runs, the service stops if the group's log ends before the state does.
 //!
 //! A start does not compare the state with the end of the local log. A node applies entries that a
-//! quorum has stored, so after a crash its own state may rightly be ahead of its own log.
+//! quorum has stored, so after a crash its own state may rightly be ahead of its own log. That log
+//! may even be blank, so check 1 spares a state that names the blank log as its owner.
 
 use super::{
     StartError,
@@ -94,16 +95,18 @@ fn check(
         let location = location.unwrap_or_else(|| "the application's state on disk".to_owned());
         Err((location, reason))
     };
+    let owner = owner(log.group, log.node, log.disk);
+    let stored = on_disk.as_ref().map(|state| state.owner.as_deref());
+    let has_never_run = is_seeded || (log.is_blank && stored != Some(Some(&owner)));
     // A state without commands is empty, whichever log it was opened for.
-    if applied > Index::ZERO && (log.is_blank || is_seeded) {
+    if applied > Index::ZERO && has_never_run {
         return refuse(format!(
             "it has applied entries up to {applied}, but no node has run on this directory"
         ));
     }
-    let Some(stored) = on_disk.as_ref().map(|state| state.owner.as_deref()) else {
+    let Some(stored) = stored else {
         return Ok(());
     };
-    let owner = owner(log.group, log.node, log.disk);
     match stored {
         Some(stored) if stored == owner => return Ok(()),
         Some(stored) if applied > Index::ZERO => {
@@ -181,6 +184,25 @@ mod tests {
         }
         state.applied = Index::ZERO;
         assert_eq!(check(&mut state, OpenedLog { disk, ..LOG }, false), Ok(()));
+    }
+
+    /// Regression: a node with a slow disk lost power before its first record was durable.
+    #[test]
+    fn a_blank_log_opens_with_the_state_that_it_owns() {
+        let blank = OpenedLog {
+            is_blank: true,
+            ..LOG
+        };
+        let mut state = State {
+            applied: Index::ZERO,
+            on_disk: Some(OnDisk::new("state.db", None)),
+        };
+        assert_eq!(check(&mut state, blank, false), Ok(()));
+        state.applied = Index(13);
+        assert_eq!(check(&mut state, blank, false), Ok(()));
+        assert!(check(&mut state, blank, true).is_err());
+        let disk = DiskId(0xac);
+        assert!(check(&mut state, OpenedLog { disk, ..blank }, false).is_err());
     }
 
     #[test]
