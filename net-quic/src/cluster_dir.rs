@@ -295,7 +295,7 @@ impl ClusterDir {
     }
 
     /// The same cluster, whose nodes take a snapshot after so many bytes of commands in place of 64 MiB. For a large
-    /// state it is at least 1.5 times the state's size.
+    /// state it is 1.5 to 4 times the state's size.
     #[must_use]
     pub const fn with_snapshot_every(mut self, bytes: usize) -> Self {
         self.snapshot_bytes = bytes;

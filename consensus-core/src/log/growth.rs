@@ -1,8 +1,8 @@
 //! Keeps the cost of snapshots and checkpoints proportional to the bytes written.
 //!
 //! A state is rewritten only after the log has grown by a multiple of the state's size
-//! [Ongaro14 §5.1.3]. With the default, each byte of commands causes two thirds of a byte of
-//! snapshot if the state's size is constant, and five thirds if every command adds to the state.
+//! [Ongaro14 §5.1.3]. With the default, each byte of commands causes at most two thirds of a byte
+//! of snapshot if the state's size is constant, and five thirds if every command adds to the state.
 
 /// The default growth of the log between two snapshots, in percent of the last one's size.
 pub(crate) const PERCENT_DEFAULT: u8 = 150;
@@ -10,9 +10,13 @@ pub(crate) const PERCENT_DEFAULT: u8 = 150;
 /// Writing a smaller state costs little more than the syncs that any write takes.
 const STATE_BYTES_MIN: u64 = 1 << 20;
 
+/// The multiple of a medium-sized state that is logged between two of its snapshots. Snapshots then
+/// take a fifth of the disk's bandwidth.
+const MEDIUM_STATE_FACTOR: usize = 4;
+
 /// The bytes of log that must follow a snapshot of `state_bytes` before the next one. Zero for a
 /// small state, for which the configured interval alone decides.
-pub(crate) fn before_rewrite(state_bytes: u64, percent: u8) -> usize {
+fn before_rewrite(state_bytes: u64, percent: u8) -> usize {
     if state_bytes < STATE_BYTES_MIN {
         return 0;
     }
@@ -25,9 +29,36 @@ pub(crate) fn by_default(state_bytes: usize) -> usize {
     before_rewrite(state_bytes as u64, PERCENT_DEFAULT)
 }
 
+/// [`before_rewrite`] for a service that takes a snapshot at most once per `interval` bytes.
+///
+/// The default percentage limits the disk space of a large state, at the cost of bandwidth. A state
+/// of about the interval's size can afford a longer log, of up to four intervals. A percentage below
+/// the default asks for a short log, and is followed exactly.
+pub(crate) fn before_snapshot(state_bytes: u64, percent: u8, interval: usize) -> usize {
+    let proportional = before_rewrite(state_bytes, percent);
+    if proportional == 0 || percent < PERCENT_DEFAULT {
+        return proportional;
+    }
+    let medium = usize::try_from(state_bytes).map_or(interval, |bytes| bytes.min(interval));
+    proportional.max(medium.saturating_mul(MEDIUM_STATE_FACTOR))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_medium_state_is_followed_by_four_times_its_size_up_to_four_intervals() {
+        const MB: usize = 1_000_000;
+        let of_sizes = |percent| {
+            [1, 10, 40, 64, 100, 200, 1_000]
+                .map(|state| before_snapshot((state * MB) as u64, percent, 64 * MB) / MB)
+        };
+        assert_eq!(of_sizes(150), [0, 40, 160, 256, 256, 300, 1_500]);
+        assert_eq!(of_sizes(100), [0, 10, 40, 64, 100, 200, 1_000]);
+        assert_eq!(of_sizes(0), [0; 7]);
+        assert_eq!(before_snapshot(u64::MAX, 255, usize::MAX), usize::MAX);
+    }
 
     /// The worst case: every command adds all its bytes to the state.
     #[test]

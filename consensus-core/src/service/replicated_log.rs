@@ -75,8 +75,8 @@ pub struct LogService<S> {
     members: Membership,
     /// Bytes of commands applied since the last snapshot. `None` while a snapshot is being written.
     unsaved: Option<usize>,
-    /// A second threshold for `unsaved`, proportional to the size of the last snapshot.
-    growth: usize,
+    /// The size of the last snapshot, which determines a second threshold for `unsaved`.
+    saved_bytes: u64,
     /// Whether a snapshot has been requested and is to be taken as soon as possible.
     is_wanted: bool,
     /// Whether the requested snapshot must hold the state, so that a checkpoint is not enough.
@@ -131,7 +131,7 @@ impl<S: StateMachine + 'static> LogService<S> {
                 learners: Vec::new(),
             },
             unsaved: Some(0),
-            growth: 0,
+            saved_bytes: 0,
             is_wanted: false,
             wants_full: false,
             checkpoints: Checkpoints::default(),
@@ -377,7 +377,7 @@ where
                     manifest.index,
                     self.applied
                 );
-                self.saved(manifest.size);
+                self.saved_bytes = manifest.size;
                 self.kept(out);
                 out.requests
                     .push(Request::SnapshotTaken(Box::new(manifest)));
@@ -420,7 +420,7 @@ where
                     manifest.index,
                     self.applied
                 );
-                self.saved(manifest.size);
+                self.saved_bytes = manifest.size;
                 (self.epoch, self.members) = (manifest.epoch, manifest.newest().1.clone());
                 self.manager.applied(self.applied, out);
             }

@@ -29,7 +29,8 @@ pub struct Limits {
     pub snapshot_bytes: usize,
     /// A snapshot also waits until the applied bytes reach this percentage of the last snapshot's
     /// size, if that is 1 MiB or more. This keeps the cost of snapshots proportional to the bytes
-    /// written. Default: 150.
+    /// written. From 150 on, a snapshot also waits for four times the last one's size or four times
+    /// `snapshot_bytes`, whichever is less. Default: 150.
     pub snapshot_growth_percent: u8,
     /// For simulations: leadership transfers and membership changes that the service requests on
     /// its own. Default: none.

@@ -6,6 +6,7 @@ use super::{
 use crate::{
     Decoder, Field, Index, NodeId, Protocol, StateMachine,
     contract::replicated_log::{Manifest, SnapshotId},
+    log::growth,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -61,7 +62,9 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         // Only a full snapshot costs more as the state grows.
-        if !self.is_wanted && self.unsaved < Some(staggered(self.growth, self.node)) {
+        let percent = self.limits.snapshot_growth_percent;
+        let due = growth::before_snapshot(self.saved_bytes, percent, self.limits.snapshot_bytes);
+        if !self.is_wanted && self.unsaved < Some(staggered(due, self.node)) {
             return;
         }
         (self.is_wanted, self.wants_full) = (false, false);
@@ -94,10 +97,6 @@ impl<S: StateMachine + 'static> LogService<S> {
         if self.is_wanted {
             self.keep(out);
         }
-    }
-
-    pub(super) fn saved(&mut self, size: u64) {
-        self.growth = crate::log::growth::before_rewrite(size, self.limits.snapshot_growth_percent);
     }
 
     /// The state and the sessions as of [`applied`](Self::applied), in chunks.
