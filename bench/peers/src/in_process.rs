@@ -128,7 +128,10 @@ fn medians(clients: usize) -> Vec<f64> {
 
 /// Prints the table.
 pub(crate) fn show() {
-    let heads = CLIENTS.map(|clients| format!("{clients} clients"));
+    let heads = CLIENTS.map(|clients| match clients {
+        1 => "1 client".to_owned(),
+        _ => format!("{clients} clients"),
+    });
     let mut table = table("operations per second, in process", heads);
     let columns: Vec<Vec<f64>> = CLIENTS.into_iter().map(medians).collect();
     for (row, (name, ours, _)) in CONTENDERS.iter().enumerate() {
