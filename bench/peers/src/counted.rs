@@ -61,10 +61,11 @@ impl<A: LogProtocol> Counted<A> {
     pub(crate) fn start(threads: Threads, clients: usize) -> Self {
         let clients = u32::try_from(clients).expect("a few thousand");
         let counts: [Arc<Count>; 3] = Default::default();
-        let cluster = InProcess::with_service(3, clients, threads, &A::Options::default(), |_, node, _| {
-            let counter = Counter(Arc::clone(&counts[usize::from(node.0) - 1]));
-            Box::new(LogService::new(node, counter, Limits::default()))
-        });
+        let cluster =
+            InProcess::with_service(3, clients, threads, &A::Options::default(), |_, node, _| {
+                let counter = Counter(Arc::clone(&counts[usize::from(node.0) - 1]));
+                Box::new(LogService::new(node, counter, Limits::default()))
+            });
         Self {
             cluster: cluster.expect("the default options fit three members"),
             clients: clients.into(),
@@ -83,7 +84,11 @@ impl<A: LogProtocol> Clients for Counted<A> {
     fn run(&mut self, operations: u64) -> Duration {
         let before = self.counted();
         let took = self.cluster.run(operations);
-        assert_eq!(self.counted() - before, operations * self.clients, "each command counts once");
+        assert_eq!(
+            self.counted() - before,
+            operations * self.clients,
+            "each command counts once"
+        );
         took
     }
 }

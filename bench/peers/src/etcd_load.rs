@@ -43,10 +43,15 @@ pub(crate) fn show(load: &Load) {
         seed: SEED,
         ..Workload::default()
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
     let (measured, cpu) = runtime.expect("threads").block_on(measure(load, &workload));
     let run = run(load, &workload, measured, cpu);
-    println!("{}", serde_json::to_string(&run).expect("names are strings"));
+    println!(
+        "{}",
+        serde_json::to_string(&run).expect("names are strings")
+    );
 }
 
 /// The run as a report has it.
@@ -124,7 +129,9 @@ fn cpu_time(members: &[u32]) -> Duration {
         // The second field is the program's name in brackets, which may hold anything.
         let (_, fields) = stat.rsplit_once(')').expect("a process has a name");
         let times = fields.split_whitespace().skip(11).take(2);
-        times.map(|ticks| ticks.parse::<u64>().expect("clock ticks")).sum::<u64>()
+        times
+            .map(|ticks| ticks.parse::<u64>().expect("clock ticks"))
+            .sum::<u64>()
     };
     let ticks: u64 = members.iter().map(ticks).sum();
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
@@ -134,7 +141,9 @@ fn cpu_time(members: &[u32]) -> Duration {
 fn resident_bytes_max(members: &[u32]) -> Option<u64> {
     members.iter().try_fold(0, |most: u64, process| {
         let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+        let peak = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:"))?;
         let kib: u64 = peak.split_whitespace().next()?.parse().ok()?;
         Some(most.max(kib << 10))
     })
@@ -203,11 +212,22 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     let mut tasks = JoinSet::new();
     if load.rate > 0.0 {
         let schedule = Schedule::new(load.rate, Arrivals::Poisson, 0, 1, SEED).expect("a rate");
-        tasks.spawn(at_rate(lines, load.clients, schedule, operations(0), Arc::clone(&shared)));
+        tasks.spawn(at_rate(
+            lines,
+            load.clients,
+            schedule,
+            operations(0),
+            Arc::clone(&shared),
+        ));
     } else {
         for number in 0..load.clients {
             let line = lines[number as usize % lines.len()].clone();
-            tasks.spawn(client(line, number, operations(number), Arc::clone(&shared)));
+            tasks.spawn(client(
+                line,
+                number,
+                operations(number),
+                Arc::clone(&shared),
+            ));
         }
     }
     tokio::time::sleep_until(shared.began + WARM_UP).await;
@@ -228,7 +248,10 @@ async fn at_rate(
     mut operations: Operations,
     shared: Arc<Shared>,
 ) {
-    let (runtime, free) = (Handle::current(), Arc::new(Semaphore::new(clients as usize)));
+    let (runtime, free) = (
+        Handle::current(),
+        Arc::new(Semaphore::new(clients as usize)),
+    );
     // On a thread of its own: the runtime's timers have a resolution of a millisecond, which would be most of the
     // latency.
     let pace_maker = tokio::task::spawn_blocking(move || {

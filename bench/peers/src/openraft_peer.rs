@@ -18,8 +18,8 @@ use openraft::{
     impls,
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+        VoteRequest, VoteResponse,
     },
     storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine},
 };
@@ -135,7 +135,10 @@ impl RaftLogReader<Types> for Log {
         Ok(self.within(&range))
     }
 
-    async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    async fn entries_stream<R>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         R: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend,
     {
@@ -343,7 +346,10 @@ fn one_thread() -> Runtime {
 }
 
 fn workers(count: usize) -> Runtime {
-    let runtime = Builder::new_multi_thread().worker_threads(count).enable_time().build();
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(count)
+        .enable_time()
+        .build();
     runtime.expect("threads can be had")
 }
 
@@ -359,7 +365,10 @@ impl OpenRaft {
         let directory = Directory::default();
         let node = |id| {
             let with_clients = id == 0 && matches!(layout, Layout::LeaderWithClients);
-            let runtime = servers.as_ref().filter(|_| !with_clients).unwrap_or(&callers);
+            let runtime = servers
+                .as_ref()
+                .filter(|_| !with_clients)
+                .unwrap_or(&callers);
             // A node's tasks stay on the runtime on which it was started.
             runtime.block_on(node(id, directory.clone()))
         };
@@ -434,7 +443,8 @@ impl Drop for OpenRaft {
                 let waiting = node.wait(TIMEOUT);
                 let all = waiting.applied_index_at_least(Some(1 + written), "all");
                 all.await.expect("they arrive");
-                let counted = node.with_state_machine(|counter| Box::pin(async { counter.commands }));
+                let counted =
+                    node.with_state_machine(|counter| Box::pin(async { counter.commands }));
                 assert_eq!(counted.await.expect("it runs"), written);
             }
             for node in &self.nodes {

@@ -15,8 +15,8 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::{sleep, timeout};
 use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const KILLS: u64 = 40;
@@ -64,7 +64,7 @@ fn content(file: &Path) -> rusqlite::Result<(i64, Vec<(i64, String)>)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_stay_equal_however_often_nodes_are_killed() {
     let temp = TempDir::new().unwrap();
-let dir = temp.path().join("cluster");
+    let dir = temp.path().join("cluster");
     let (nodes, cluster) = start(&dir);
     let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
     sql(
@@ -177,7 +177,7 @@ let dir = temp.path().join("cluster");
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
     let temp = TempDir::new().unwrap();
-let dir = temp.path().join("cluster");
+    let dir = temp.path().join("cluster");
     let (nodes, _) = start(&dir);
     let ask = |text| nodes.ask(&["sql", text]);
     assert_eq!(

@@ -28,11 +28,11 @@ use std::{
     },
     time::Duration,
 };
+use tempfile::TempDir;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tempfile::TempDir;
 
 const MEMORY_MAX_MIB: u64 = 300;
 const RESTART_MAX: Duration = Duration::from_secs(2);
@@ -130,7 +130,6 @@ impl Drop for Nodes {
             let tail = lines[lines.len().saturating_sub(15)..].join("\n");
             println!("--- node {node}\n{tail}");
         }
-        
     }
 }
 
@@ -180,7 +179,7 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     let mut addresses = free_addresses(4);
     let blank_address = addresses.pop().unwrap().to_string();
     let temp = TempDir::new().unwrap();
-let dir = temp.path().join("cluster");
+    let dir = temp.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
     let nodes = Nodes {
         dir,

@@ -11,7 +11,9 @@ use tempfile::TempDir;
 pub struct Directory(TempDir);
 
 impl Directory {
-pub fn new() -> Self { Self(TempDir::new().unwrap()) }
+    pub fn new() -> Self {
+        Self(TempDir::new().unwrap())
+    }
 
     pub fn open(&self) -> Database {
         Database::open(&self.0.path().join("sqlite")).unwrap()
@@ -211,7 +213,10 @@ fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
     ] {
         match apply(&mut database, text) {
             Ok(_) => assert!(!must_fail, "{text}"),
-            Err(why) => assert!(must_fail && why.contains("sqlite_sequence"), "{text}: {why}"),
+            Err(why) => assert!(
+                must_fail && why.contains("sqlite_sequence"),
+                "{text}: {why}"
+            ),
         }
     }
     let people = database.read(Index(5), b"SELECT id, name FROM people ORDER BY id");
