@@ -1,0 +1,30 @@
+# Functions of the gate's scripts.
+
+step() { printf '\n== [%4d s] %s\n' "$SECONDS" "$*"; }
+
+# Whether the caller has excluded the check $1. GATE_EXCLUDE lists names, separated by commas.
+is_excluded() { [[ ",${GATE_EXCLUDE:-}," == *",$1,"* ]]; }
+
+# Fails the gate because the check $1 cannot run for the reason $2, unless the caller has excluded the check.
+cannot_run() {
+    is_excluded "$1" && return
+    echo "error: $2. Fix that, or exclude the check with GATE_EXCLUDE=$1" >&2
+    exit 1
+}
+
+# Installs the Rust target $2 for the check $1. Returns 1 if the check is excluded.
+prepare_target() {
+    ! is_excluded "$1" || return 1
+    [ -d "$(rustc --print target-libdir --target "$2")" ] || rustup target add "$2" ||
+        cannot_run "$1" "the Rust target $2 cannot be installed"
+}
+
+# Puts cargo-deny on the PATH. A package takes seconds to install, and compiling takes minutes.
+install_cargo_deny() {
+    local version=0.19.0 root
+    root=$(realpath -m "${CARGO_TARGET_DIR:-target}/cargo-deny")
+    PATH=$PATH:$root/bin
+    command -v cargo-deny > /dev/null ||
+        { command -v micromamba > /dev/null && micromamba create --quiet --yes --prefix "$root" --channel conda-forge "cargo-deny=$version"; } ||
+        cargo install --quiet --debug --locked --root "$root" --version "$version" cargo-deny
+}

@@ -1,0 +1,165 @@
+//! Turns rustdoc's description of one crate into the lines of its listing.
+
+use crate::names::{self, Names, TypePaths};
+use anyhow::Result;
+use public_api::{Builder, PublicApi, PublicItem};
+use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
+
+/// Traits that the compiler implements and stable programs cannot name.
+const UNSTABLE_TRAITS: [&str; 4] = [
+    "Freeze",
+    "StructuralPartialEq",
+    "TrivialClone",
+    "UnsafeUnpin",
+];
+/// The automatic traits that are listed. `.ci/semver` checks the others.
+const AUTO_TRAITS: [&str; 2] = ["Send", "Sync"];
+
+pub(crate) struct Library {
+    description: Crate,
+    api: PublicApi,
+}
+
+impl Library {
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        let builder = Builder::from_rustdoc_json(path)
+            .omit_blanket_impls(true)
+            .include_function_parameter_names(false)
+            .sorted(false);
+        Ok(Self {
+            description: serde_json::from_slice(&fs::read(path)?)?,
+            api: builder.build()?,
+        })
+    }
+
+    pub(crate) fn types(&self) -> Vec<TypePaths> {
+        let mut types = BTreeMap::<Id, TypePaths>::new();
+        for (public, item) in self.items().filter(|(_, item)| is_type(item)) {
+            let paths = types.entry(item.id).or_default();
+            let summary = self.description.paths.get(&item.id);
+            paths.definition = summary.map(|summary| summary.path.join("::"));
+            paths.public.insert(declared_path(public));
+        }
+        types.into_values().collect()
+    }
+
+    pub(crate) fn lines(&self, names: &Names) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
+        for (public, item) in self.items() {
+            lines.insert(names.normalize(&public.to_string()));
+            let path = declared_path(public);
+            let name = names.normalize(&path);
+            if is_type(item) && name != path {
+                lines.insert(format!("pub use {name} as {path}"));
+            }
+            if let Some(members) = self.mandatory_members(item) {
+                let members = members
+                    .iter()
+                    .filter_map(|id| self.item(id)?.name.as_deref());
+                let members = Vec::from_iter(BTreeSet::from_iter(members)).join(", ");
+                lines.insert(format!("exhaustive {name} {{{members}}}"));
+            }
+        }
+        lines
+    }
+
+    /// Counts the modules, types, traits, functions and constants that are not deprecated.
+    pub(crate) fn current_item_count(&self) -> usize {
+        let items = self.items().map(|(_, item)| item).filter(|item| {
+            let is_counted = is_type(item)
+                || matches!(
+                    item.inner,
+                    ItemEnum::Module(_)
+                        | ItemEnum::Function(_)
+                        | ItemEnum::Constant { .. }
+                        | ItemEnum::AssocConst { .. }
+                );
+            is_counted && item.deprecation.is_none()
+        });
+        BTreeSet::from_iter(items.map(|item| item.id)).len()
+    }
+
+    fn item(&self, id: &Id) -> Option<&Item> {
+        self.description.index.get(id)
+    }
+
+    fn items(&self) -> impl Iterator<Item = (&PublicItem, &Item)> {
+        let items = self
+            .api
+            .items()
+            .filter_map(|public| Some((public, self.item(&public.id())?)));
+        items.filter(|(public, item)| match &item.inner {
+            ItemEnum::Impl(block) => match &block.trait_ {
+                // The bounds of an inherent block are part of its methods' signatures.
+                None => !block.generics.params.is_empty(),
+                Some(name) if block.is_synthetic => !block.is_negative && AUTO_TRAITS.contains(&name.path.as_str()),
+                Some(name) => !UNSTABLE_TRAITS.contains(&name.path.as_str()),
+            },
+            // The trait fixes these signatures, and callers cannot tell an override from a default.
+            ItemEnum::Function(_) | ItemEnum::AssocConst { .. } => {
+                let parent = public.parent_id().and_then(|id| self.item(&id));
+                !parent.is_some_and(|parent| matches!(&parent.inner, ItemEnum::Impl(block) if block.trait_.is_some()))
+            }
+            _ => true,
+        })
+    }
+
+    /// Returns the members that a literal, a `match` or an implementation must name. They are listed
+    /// on one line, because one more of them breaks programs just as a removal does.
+    fn mandatory_members(&self, item: &Item) -> Option<Vec<Id>> {
+        if item.attrs.contains(&Attribute::NonExhaustive) {
+            return None;
+        }
+        match &item.inner {
+            ItemEnum::Enum(definition) => Some(definition.variants.clone()),
+            ItemEnum::Struct(definition) => match &definition.kind {
+                StructKind::Unit => Some(Vec::new()),
+                StructKind::Plain {
+                    fields,
+                    has_stripped_fields: false,
+                } => Some(fields.clone()),
+                _ => None,
+            },
+            ItemEnum::Variant(variant) => match &variant.kind {
+                VariantKind::Plain => Some(Vec::new()),
+                VariantKind::Struct { fields, .. } => Some(fields.clone()),
+                VariantKind::Tuple(_) => None,
+            },
+            ItemEnum::Trait(definition) => {
+                let members = definition.items.iter().copied();
+                Some(
+                    members
+                        .filter(|id| self.item(id).is_some_and(is_required))
+                        .collect(),
+                )
+            }
+            _ => None,
+        }
+    }
+}
+
+fn is_type(item: &Item) -> bool {
+    matches!(
+        item.inner,
+        ItemEnum::Struct(_) | ItemEnum::Enum(_) | ItemEnum::Trait(_) | ItemEnum::TypeAlias(_)
+    )
+}
+
+fn is_required(trait_member: &Item) -> bool {
+    match &trait_member.inner {
+        ItemEnum::Function(function) => !function.has_body,
+        ItemEnum::AssocConst { value, .. } => value.is_none(),
+        _ => true,
+    }
+}
+
+fn declared_path(item: &PublicItem) -> String {
+    let line = item.to_string();
+    let path = names::paths(&line).find(|word| word.contains("::"));
+    path.unwrap_or_default().to_owned()
+}

@@ -1,0 +1,90 @@
+//! Releases a small crate, changes it, and checks the verdict.
+
+use std::{fs, path::Path, process::Command};
+
+const RELEASED: &str = "
+    mod inner { #[derive(Clone)] pub struct Run { pub rate: u8 } impl Run { pub fn start(count: u8) {} } }
+    pub mod report { pub use crate::inner::Run; }
+    pub mod model { pub struct Run(u16); }
+    pub enum Verdict { Valid }
+    #[non_exhaustive] pub enum Error { Io }
+    pub trait Store { fn get(); }
+    pub fn print(run: report::Run) {}
+";
+
+fn passes(mode: &str, source: &str, directory: &Path) -> bool {
+    let file = directory.join("sample.rs");
+    fs::write(&file, source).unwrap();
+    let mut rustdoc = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/rustdoc-json"));
+    assert!(
+        rustdoc
+            .arg(file)
+            .arg("-o")
+            .arg(directory)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut tool = Command::new(env!("CARGO_BIN_EXE_api-listing"));
+    tool.arg(mode)
+        .args([directory, directory])
+        .output()
+        .unwrap()
+        .status
+        .success()
+}
+
+fn with_each_change(test: &str, changes: &[(&str, &str)], expected: &[(&str, bool)]) {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test);
+    for (old, new) in changes {
+        assert!(RELEASED.contains(old));
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory).unwrap();
+        assert!(passes("release", RELEASED, &directory));
+        let changed = RELEASED.replace(old, new);
+        for &(mode, verdict) in expected {
+            assert_eq!(passes(mode, &changed, &directory), verdict, "{mode}: {new}");
+        }
+    }
+}
+
+#[test]
+fn a_break_fails_and_cannot_be_recorded() {
+    let changes = [
+        ("pub fn print", "fn print"),
+        ("run: report::Run", "run: model::Run"),
+        ("pub rate: u8", "pub rate: u8, hidden: u8"),
+        ("Valid", "Valid, Unknown"),
+        ("fn get();", "fn get(); fn put();"),
+        ("#[derive(Clone)]", ""),
+        ("u16", "std::rc::Rc<u16>"),
+    ];
+    with_each_change("break", &changes, &[("check", false), ("update", false)]);
+}
+
+#[test]
+fn an_addition_passes_once_it_is_recorded() {
+    let changes = [
+        ("Io", "Io, Full"),
+        ("fn get();", "fn get(); fn put() {}"),
+        ("pub mod report", "pub use inner::Run; pub mod report"),
+    ];
+    let steps = [
+        ("check", false),
+        ("update", true),
+        ("check", true),
+        ("release", true),
+        ("check", true),
+    ];
+    with_each_change("addition", &changes, &steps);
+}
+
+#[test]
+fn moves_deprecations_and_parameter_names_change_nothing() {
+    let changes = [
+        ("inner", "compat"),
+        ("count", "clients"),
+        ("pub fn print", "#[deprecated] pub fn print"),
+    ];
+    with_each_change("neutral", &changes, &[("check", true)]);
+}
