@@ -1,5 +1,5 @@
-//! Sets `cfg(precompiles)` unless the profile optimises the programs themselves, as `bench` and
-//! `measure` do. There, `compiled` would spend a minute on instances that no benchmark uses.
+//! Sets `cfg(precompiles)` unless the profile optimises the programs themselves, as `release` and
+//! `bench` do. There, `compiled` would spend a minute on instances that no program links.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -170,13 +170,25 @@ fn a_protocol_goes_without_the_standard_library() {
     }
 }
 
+#[test]
+fn production_profiles_optimise_every_package() {
+    let manifest = manifest(".");
+    for name in ["release", "bench", "measure"] {
+        let setting = |key| manifest["profile"].get(name)?.get(key);
+        assert_eq!(setting("opt-level"), None, "{name}");
+        assert_eq!(setting("package"), None, "{name}");
+        let parent = setting("inherits").and_then(toml::Value::as_str);
+        assert!(matches!(parent, None | Some("release" | "bench")), "{name}");
+    }
+}
+
 /// A crate at level 1 calls the instances of `Vec::push` and the like that its unoptimised
 /// dependencies have compiled. Every figure of `cargo xtask` would be worse.
 #[test]
 fn measured_nodes_call_no_unoptimised_code() {
     let text = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has one");
     let manifest: toml::Table = text.parse().expect("it is TOML");
-    let profile = &manifest["profile"]["release"];
+    let profile = &manifest["profile"]["xtask"];
     assert_eq!(profile.get("opt-level"), None, "the default is 3");
     let below = &below("bench") & &BTreeSet::from_iter(packages());
     assert!(below.contains("consensus-node-core"));

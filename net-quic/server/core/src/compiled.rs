@@ -1,7 +1,8 @@
 //! Nodes, compiled here once for each algorithm of this repository.
 //!
-//! The commands of `consensus-node` and `xtask` run once each, so they are built without
-//! optimisation, in a quarter of the time. If a generic function is `#[inline(never)]`, rustc links a
+//! The commands of `consensus-node` and `xtask` run once each, so the profiles `dev` and `xtask`
+//! build them without optimisation, in a quarter of the time.
+//! If a generic function is `#[inline(never)]`, rustc links a
 //! dependency's instance of it instead of compiling it again. A node that is started through
 //! [`start`] or [`start_replica`] therefore runs the optimised code of this crate.
 //!
