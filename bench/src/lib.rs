@@ -25,6 +25,7 @@
 pub mod algorithms;
 pub mod app;
 pub mod baseline;
+mod compat;
 pub mod cost;
 pub mod harness;
 #[doc(hidden)]

@@ -10,7 +10,7 @@
 pub(crate) mod breakdown;
 mod histogram;
 
-use crate::report::json::{Latency, TimelinePoint};
+use crate::report::model::{Latency, TimelinePoint};
 use histogram::Times;
 use std::time::Duration;
 

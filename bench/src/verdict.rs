@@ -6,7 +6,7 @@
 
 use crate::{
     recorder::{Counts, Measured},
-    report::json::{CheckReport, Verdict},
+    report::model::{CheckReport, Verdict},
 };
 
 /// Relative tolerance for Little's law.

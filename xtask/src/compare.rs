@@ -7,8 +7,7 @@ use crate::{
 use bench::report::{
     compare::Comparison,
     flags_of,
-    json::{Report, Run},
-    table,
+    model::{Report, Run},
 };
 use std::collections::BTreeSet;
 
@@ -16,16 +15,16 @@ use std::collections::BTreeSet;
 pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     let first = Report::read(&flags.first).map_err(refused)?;
     let second = Report::read(&flags.second).map_err(refused)?;
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     crate::output::show!("{}", comparison.render());
-    let regions = [&first, &second].map(table::regions);
+    let regions = [&first, &second].map(Report::region_lines);
     crate::output::show!("{}", regions[0]);
     if regions[1] != regions[0] {
         crate::output::show!("{}", regions[1]);
     }
     warn(&first, &second);
     let spoilt = match flags.fail_above {
-        Some(_) => Comparison::spoilt(&first, &second),
+        Some(_) => Comparison::invalidated(&first, &second),
         None => Vec::new(),
     };
     // A run that has become invalid also leaves nothing to compare, but that is a result.

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use bench::{
     algorithms::Registry,
     cost,
-    report::{JoinError, json::Report, table},
+    report::{JoinError, model::Report},
 };
 use std::{
     fs,
@@ -32,7 +32,7 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
     };
     if fs::metadata(directory).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         let report = Report::read(directory).map_err(refused)?;
-        crate::output::show!("{}", table::render(&report));
+        crate::output::show!("{}", report.to_text());
         crate::output::eshowln!(
             "nothing was written: {} is not a regular file; `--into DIR` writes a report there",
             directory.display()
@@ -45,7 +45,7 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
 
 /// Prints a report whose page has been written, and writes its charts if `draws`.
 fn show(report: &Report, directory: &Path, draws: bool) -> anyhow::Result<u8> {
-    crate::output::show!("{}", table::render(report));
+    crate::output::show!("{}", report.to_text());
     crate::output::eshowln!("wrote {}", Report::page(directory).display());
     if draws {
         let drawings = report.write_drawings(directory).map_err(refused)?;

@@ -4,7 +4,7 @@
 use bench::{
     load::{Begun, RecordShards},
     recorder::{Kind, Measured, Outcome, Window},
-    report::{environment::cores, json},
+    report::{environment::cores, model},
     verdict::{Evidence, judge, missed_rate, nothing_done},
     workload::{Arrivals, Operations, Schedule, Workload},
 };
@@ -55,7 +55,7 @@ pub(crate) fn show(load: &Load) {
 }
 
 /// The run as a report has it.
-fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> json::Run {
+fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> model::Run {
     let rate = (load.rate > 0.0).then_some(load.rate);
     let nodes = load.members.len() as u32;
     // As for our nodes, count the operations that ended while CPU time was measured.
@@ -67,55 +67,32 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> j
     if let Some(nothing) = nothing_done(&measured.counts) {
         verdict.refuse(nothing);
     }
-    json::Run {
-        algorithm: "etcd".to_owned(),
-        nodes,
-        coordinator: None,
-        clients: load.clients,
-        mode: rate.map_or(json::Loop::Closed, |_| json::Loop::Open),
-        rate,
-        payload: workload.payload as u32,
-        durability: json::Durability::Fsync,
-        link: None,
-        share: None,
-        seed: workload.seed,
-        repetition: 0,
-        keys: workload.keys,
-        zipf: workload.zipf,
-        read_ratio: workload.read_ratio,
-        warmup_s: WARM_UP.as_secs_f64(),
-        placement: "same host".to_owned(),
-        seconds: load.seconds,
-        operations: measured.counts.done,
-        failed: measured.counts.failed,
-        aborted: measured.counts.aborted,
-        timeouts: measured.counts.timeouts,
-        throughput_ops: measured.throughput_ops,
-        latency_us: measured.latency,
-        service_us: measured.service,
-        reads_us: measured.reads,
-        writes_us: measured.writes,
-        stages_us: json::Stages::default(),
-        histogram: measured.histogram,
-        // Members do not tell the others.
-        per_operation: json::PerOperation {
-            messages: f64::NAN,
-            bytes: f64::NAN,
-            syncs: f64::NAN,
-            // Zero means that no member was named, or that the kernel does not report it.
-            cpu_us: match cpu.is_zero() {
-                true => f64::NAN,
-                false => cpu.as_secs_f64() * 1e6 / ended,
-            },
-        },
-        rss_bytes_max: resident_bytes_max(&load.members).unwrap_or(0),
-        timeline: measured.timeline,
-        faults: Vec::new(),
-        check: None,
-        verdict,
-        in_flight: measured.in_flight,
-        floor: None,
+    let mut run = model::Run::default();
+    run.algorithm = "etcd".to_owned();
+    run.nodes = nodes;
+    run.clients = load.clients;
+    run.mode = rate.map_or(model::Loop::Closed, |_| model::Loop::Open);
+    run.rate = rate;
+    run.payload = workload.payload as u32;
+    run.durability = model::Durability::Fsync;
+    run.seed = workload.seed;
+    run.repetition = 0;
+    run.keys = workload.keys;
+    run.zipf = workload.zipf;
+    run.read_ratio = workload.read_ratio;
+    run.warmup_s = WARM_UP.as_secs_f64();
+    run.placement = "same host".to_owned();
+    run.seconds = load.seconds;
+    run.set_figures(measured);
+    // Members report none of the other costs.
+    run.per_operation = model::PerOperation::UNKNOWN;
+    // Zero means that no member was named, or that the kernel does not report it.
+    if !cpu.is_zero() {
+        run.per_operation.cpu_us = cpu.as_secs_f64() * 1e6 / ended;
     }
+    run.rss_bytes_max = resident_bytes_max(&load.members).unwrap_or(0);
+    run.verdict = verdict;
+    run
 }
 
 /// The members' CPU time so far, in user and system mode. Zero, which the report shows as unknown,

@@ -1,7 +1,7 @@
 //! Results that the totals of a run hide: latency by site, fairness between clients, and stalls.
 
 use super::{Kind, Outcome, Sample, Window, histogram::Times};
-use crate::report::json::Site;
+use crate::report::model::Site;
 use std::time::Duration;
 
 /// Records the same samples as a [`Recorder`](super::Recorder), together with their clients.

@@ -1,6 +1,6 @@
 //! Latency distribution: an HdrHistogram in microseconds, with the exact extremes and sum.
 
-use crate::report::json::Latency;
+use crate::report::model::Latency;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hdrhistogram::{
     Histogram,

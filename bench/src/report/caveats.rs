@@ -1,6 +1,6 @@
 //! Figures that are correct but would mislead without a warning.
 
-use super::json::Run;
+use super::model::Run;
 
 /// From this share of aborted transactions on, the latency of the rest is not representative.
 pub(super) const MANY_ABORTS: f64 = 0.05;
@@ -8,8 +8,6 @@ pub(super) const MANY_ABORTS: f64 = 0.05;
 pub(super) const MANY_COLD_KEYS: f64 = 0.05;
 /// The number of keys whose version a Paxos node caches by default.
 const CACHED_KEYS: f64 = 65_536.0;
-/// Starts the warning that a run ignored `--read-ratio`.
-const WRITES_ONLY: &str = "writes only: ";
 
 impl Run {
     /// Adds warnings about figures that would mislead to the verdict. `read_ratio` is the share of
@@ -17,9 +15,9 @@ impl Run {
     #[doc(hidden)]
     pub fn add_caveats(&mut self, read_ratio: f64) {
         if read_ratio > 0.0 && self.read_ratio == 0.0 {
-            self.verdict.reasons.push(format!(
-                "{WRITES_ONLY}transfers cannot read, so --read-ratio was ignored; twophase reads with --shards"
-            ));
+            self.writes_only = true;
+            self.verdict.reasons.push(
+"writes only: transfers cannot read, so --read-ratio was ignored; twophase reads with --shards".to_owned());
         }
         if !self.has_figures() {
             return;
@@ -37,11 +35,6 @@ impl Run {
                     .to_owned(),
             );
         }
-    }
-
-    /// Whether the verdict says that `--read-ratio` was ignored.
-    pub(super) fn has_ignored_reads(&self) -> bool {
-        self.reasons().any(|reason| reason.starts_with(WRITES_ONLY))
     }
 
     /// The number of operations with any outcome.

@@ -3,7 +3,7 @@
 //! Ink and grid take their colours from the page's style sheet, so that one drawing works in light and dark
 //! mode. The colours of the series can be distinguished in both.
 
-use super::json::Run;
+use super::model::Run;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hdrhistogram::{Histogram, serialization::Deserializer};
 use maud::{Markup, PreEscaped, html};

@@ -5,7 +5,7 @@ mod searched;
 
 use super::{
     group::{Group, groups, is_same},
-    json::Report,
+    model::Report,
     table::setting,
 };
 use crate::{
@@ -119,7 +119,7 @@ pub struct Comparison {
 impl Comparison {
     /// Compares `second` with `first`.
     #[must_use]
-    pub fn new(first: &Report, second: &Report) -> Self {
+    pub fn between(first: &Report, second: &Report) -> Self {
         let (ours, theirs) = (groups(first), groups(second));
         let mut comparison = Self::default();
         for a in &ours {
@@ -186,7 +186,7 @@ impl Comparison {
     /// property, and searches that no longer find a rate. Baselines and other systems are ignored,
     /// because they measure the machine.
     #[must_use]
-    pub fn spoilt(first: &Report, second: &Report) -> Vec<String> {
+    pub fn invalidated(first: &Report, second: &Report) -> Vec<String> {
         let (ours, theirs) = (groups(first), groups(second));
         let compared = theirs.iter().filter(|b| is_ours(&b.first().algorithm));
         let spoilt = compared.filter(|b| {
@@ -320,7 +320,7 @@ fn reason(group: &Group<'_>) -> String {
         return format!("not {}: {}", check.kind, check.detail);
     }
     let invalid = group.runs.iter().filter(|run| !run.verdict.valid);
-    let mut reasons = invalid.flat_map(|run| run.reasons());
+    let mut reasons = invalid.flat_map(|run| run.verdict.reasons.iter());
     reasons.next().cloned().unwrap_or_default()
 }
 

@@ -9,7 +9,7 @@ use super::{
     caveats::{MANY_ABORTS, MANY_COLD_KEYS},
     conditions::{self, printable},
     group::{Family, Group, TAIL_SCATTER, cohorts, groups},
-    json::{Latency, Report, Run},
+    model::{Latency, Report, Run},
     number::{decimals, factor, listed, micros, percent, rate},
     search::found,
     sites::{Kind, SiteRow},
@@ -48,7 +48,7 @@ pub(super) fn of(report: &Report, groups: &[Group<'_>]) -> Vec<String> {
             scoped.push(leaders::sentence(&ranked, &report.environment, is_highest));
         }
         if is_highest {
-            scoped.extend(match first.details[0].regions.is_empty() {
+            scoped.extend(match first.first().regions.is_empty() {
                 true => reads_and_writes(&ranked),
                 false => locations(&ranked),
             });
@@ -228,7 +228,7 @@ fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
         let texts = outages.iter().map(|(group, ms)| {
             let run = group.first();
             let outage = summary::outage(run, &run.faults[fault], *ms);
-            match group.median(|run| run.faults[fault].served_ms().unwrap_or(f64::NAN)) {
+            match group.median(|run| run.faults[fault].served_ms.unwrap_or(f64::NAN)) {
                 served if served < *ms => format!(
                     "{outage} with {} (the nodes served again after {served:.0} ms, but the clients \
                      were still waiting)",
@@ -330,7 +330,7 @@ fn trend(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
             continue;
         }
         let (before, after) = (leaders::headline(from), leaders::headline(to));
-        let retries = [from, to].map(|group| group.detail(|details| details.retries));
+        let retries = [from, to].map(|group| group.detail(|run| run.per_operation.retries));
         let retries = match retries[1] - retries[0] >= costs::MANY_RETRIES {
             true => format!(", with {} retries per operation", decimals(retries[1], 1)),
             false => String::new(),

@@ -3,7 +3,7 @@
 
 use super::{
     group::Group,
-    json::{Run, Setting},
+    model::{Run, Setting},
     number::{counted, grouped},
     table::disk,
 };
@@ -13,8 +13,8 @@ pub(super) type Condition = (Option<Setting>, String);
 
 /// The conditions of a group, always in the same order. A phrase is empty where it does not apply.
 pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
-    let (run, details) = (group.first(), &group.details[0]);
-    let is_swept = |setting| details.swept.contains(&setting);
+    let run = group.first();
+    let is_swept = |setting| run.swept.contains(&setting);
     // In a sweep of proposers the number of clients follows that of the proposers.
     let clients = match is_swept(Setting::Proposers) && !is_swept(Setting::Clients) {
         true => Setting::Proposers,
@@ -28,10 +28,10 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
     };
     let regions = match is_swept(Setting::Nodes) {
         true => String::new(),
-        false => printable(&details.regions.join(" + ")),
+        false => printable(&run.regions.join(" + ")),
     };
     let faults = run.faults.iter().map(|fault| {
-        let at = fault.planned_s().map(|at| format!(" at {at} s"));
+        let at = fault.planned_s.map(|at| format!(" at {at} s"));
         format!("{} {}{}", fault.kind, fault.target, at.unwrap_or_default())
     });
     let rate = match (run.share, run.rate) {
@@ -39,7 +39,7 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
         (None, Some(rate)) => format!("open loop at {} /s", grouped(rate)),
         (None, None) => "closed loop".to_owned(),
     };
-    let swept = |setting| (Some(setting), phrase(setting, setting.value(run)));
+    let swept = |setting| (Some(setting), phrase(setting, run.setting(setting)));
     vec![
         swept(Setting::Nodes),
         (None, disk(run).to_owned()),
@@ -87,7 +87,7 @@ pub(super) fn caption(run: &Run, axis: Setting) -> String {
     let settings = [Setting::Nodes, Setting::Keys]
         .into_iter()
         .filter(|setting| *setting != axis);
-    let phrases = settings.map(|setting| phrase(setting, setting.value(run)));
+    let phrases = settings.map(|setting| phrase(setting, run.setting(setting)));
     phrases.chain([link(run)]).collect::<Vec<_>>().join(", ")
 }
 
@@ -98,15 +98,10 @@ fn link(run: &Run) -> String {
 /// Where the clients are: `at all nodes`, `at ireland + tokyo`, `3 proposers`. Empty if they have no
 /// location.
 pub(super) fn sites(run: &Run) -> String {
-    let details = run.details();
-    let names: Vec<_> = details
-        .sites
-        .iter()
-        .map(|site| site.name.as_str())
-        .collect();
+    let names: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
     match names.len() {
         0 => String::new(),
-        count if details.swept.contains(&Setting::Proposers) => counted(count as f64, "proposer"),
+        count if run.swept.contains(&Setting::Proposers) => counted(count as f64, "proposer"),
         count if count == run.nodes as usize => "at all nodes".to_owned(),
         _ => format!("at {}", printable(&names.join(" + "))),
     }
@@ -116,7 +111,7 @@ pub(super) fn sites(run: &Run) -> String {
 pub(super) fn regions(groups: &[Group<'_>]) -> Vec<String> {
     let mut lines = Vec::new();
     for group in groups {
-        let nodes = (1..).zip(&group.details[0].regions);
+        let nodes = (1..).zip(&group.first().regions);
         let nodes: Vec<_> = nodes
             .map(|(node, region)| format!("node {node} in {}", printable(region)))
             .collect();

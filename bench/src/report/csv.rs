@@ -3,7 +3,7 @@
 //! Each column is named after its field in `report.json`, with dots between nested fields.
 
 use super::{
-    json::{Report, Run},
+    model::{Report, Run},
     summary,
 };
 use serde_json::Value;
@@ -99,13 +99,13 @@ const SITE_FIGURES: [&str; 9] = [
 pub(super) fn sites(report: &Report) -> Option<String> {
     let mut lines = String::new();
     for (number, run) in report.runs.iter().enumerate() {
-        for site in run.details().sites {
-            let fields = serde_json::to_value(&site).expect("names are strings");
+        for site in &run.sites {
+            let fields = serde_json::to_value(site).expect("names are strings");
             let figures = SITE_FIGURES.map(|name| match run.has_figures() && run.is_safe() {
                 true => field(&fields, name),
                 false => String::new(),
             });
-            let (variant, name) = (quoted(run.variant()), quoted(site.name));
+            let (variant, name) = (quoted(run.variant()), quoted(site.name.clone()));
             let (repetition, figures) = (run.repetition, figures.join(","));
             lines.push_str(&format!(
                 "{number},{variant},{repetition},{name},{figures}\n"
@@ -161,13 +161,12 @@ fn line(run: &Run) -> String {
         name => field(name),
     }));
     cells.extend(LATER_FIGURES.map(figure));
-    let details = run.details();
     let variant = run.variant();
-    let sites: Vec<_> = details.sites.into_iter().map(|site| site.name).collect();
+    let sites: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
     cells.extend([
-        details.livelocked.to_string(),
+        run.livelocked.to_string(),
         quoted(variant.split_once(':').unwrap_or_default().1.to_owned()),
-        quoted(details.regions.join("; ")),
+        quoted(run.regions.join("; ")),
         quoted(sites.join("; ")),
     ]);
     cells.join(",")

@@ -5,7 +5,7 @@ use super::{
     conditions::sites,
     group::Group,
     html::own_setting,
-    json::{Loop, Run},
+    model::{Loop, Run},
     table::{place_of, work},
 };
 
@@ -216,7 +216,7 @@ fn is_one_curve(a: &Run, b: &Run) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{group::groups, json::Report};
+    use crate::report::{group::groups, model::Report};
 
     /// The first run of the sample, changed for each of `all`.
     fn report<T>(all: impl IntoIterator<Item = T>, change: impl Fn(&mut Run, T)) -> Report {

@@ -1,6 +1,6 @@
 //! The environment of a measurement. A value that the system does not report is `unknown`.
 
-use super::json::Environment;
+use super::model::Environment;
 use consensus_core::sorted::SortedSet;
 use std::{fs, path::Path, process::Command, thread};
 
@@ -15,7 +15,8 @@ impl Environment {
         let cores = cores();
         Self {
             git: git(root),
-            rustc: Self::joined(env!("BUILD_RUSTC"), Some(env!("BUILD_PROFILE"))),
+            rustc: env!("BUILD_RUSTC").to_owned(),
+            profile: Some(env!("BUILD_PROFILE").to_owned()),
             cpu: cpu(),
             cores,
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease").map_or_else(
@@ -45,10 +46,10 @@ impl Environment {
     }
 
     fn parts(&self) -> [(&'static str, String); 7] {
-        let (compiler, profile) = self.build();
+        let profile = self.profile.as_deref();
         [
             ("commit", self.git.clone()),
-            ("compiler", compiler.to_owned()),
+            ("compiler", self.rustc.clone()),
             // Reports of the first release have no profile.
             ("profile", profile.unwrap_or("not named").to_owned()),
             ("processor", self.cpu.clone()),

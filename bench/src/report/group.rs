@@ -7,8 +7,8 @@ pub(super) use rank::{REPETITIONS, TAIL_SCATTER, THROUGHPUT_SCATTER};
 use super::{
     caveats::MANY_ABORTS,
     conditions::{self, Condition},
-    json::{Details, FaultReport, Latency, Loop, PerOperation, Report, Run, Setting},
     missing::figure,
+    model::{FaultReport, Latency, Loop, PerOperation, Report, Run, Setting},
     number::{grouped, micros, rate, with_range},
 };
 use crate::statistics;
@@ -73,8 +73,6 @@ impl Family {
 /// Repetitions of one measurement.
 pub(super) struct Group<'a> {
     pub(super) runs: Vec<&'a Run>,
-    /// The details of each run, decoded once.
-    pub(super) details: Vec<Details>,
     pub(super) conditions: Vec<Condition>,
     pub(super) family: Family,
     /// The index of the first group that ran under the same conditions.
@@ -120,9 +118,9 @@ impl Group<'_> {
         statistics::median(&self.samples(of)).unwrap_or(f64::NAN)
     }
 
-    /// The median of one of the details; `NaN` when no run measured it.
-    pub(super) fn detail(&self, of: impl Fn(&Details) -> Option<f64>) -> f64 {
-        let samples: Vec<_> = self.details.iter().filter_map(of).collect();
+    /// The median of an optional figure; `NaN` when no run measured it.
+    pub(super) fn detail(&self, of: impl Fn(&Run) -> Option<f64>) -> f64 {
+        let samples: Vec<_> = self.runs.iter().copied().filter_map(of).collect();
         statistics::median(&samples).unwrap_or(f64::NAN)
     }
 
@@ -133,14 +131,14 @@ impl Group<'_> {
 
     /// The number of runs that livelocked.
     pub(super) fn livelocks(&self) -> usize {
-        self.details.iter().filter(|run| run.livelocked).count()
+        self.runs.iter().filter(|run| run.livelocked).count()
     }
 
     /// Whether its operations conflicted, or it is part of a measurement of conflicts.
     pub(super) fn is_contended(&self) -> bool {
         self.livelocks() > 0
-            || self.detail(|details| details.retries) >= FEW_RETRIES
-            || self.details[0].swept.contains(&Setting::Proposers)
+            || self.detail(|run| run.per_operation.retries) >= FEW_RETRIES
+            || self.first().swept.contains(&Setting::Proposers)
     }
 
     pub(super) fn has_reads(&self) -> bool {
@@ -223,7 +221,7 @@ impl Group<'_> {
     /// The CPU usage of all idle nodes together, as a percentage of one core. `None` if it was not
     /// measured.
     pub(super) fn idle(&self) -> Option<String> {
-        let cores = self.median(|run| run.idle_cores().unwrap_or(f64::NAN));
+        let cores = self.median(|run| run.idle_cores.unwrap_or(f64::NAN));
         (!cores.is_nan()).then(|| format!("{:.1} %", cores * 100.0))
     }
 
@@ -272,16 +270,12 @@ pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
     let mut groups: Vec<Group<'_>> = Vec::new();
     for run in &report.runs {
         match groups.iter_mut().find(|group| is_same(group.first(), run)) {
-            Some(group) => {
-                group.runs.push(run);
-                group.details.push(run.details());
-            }
+            Some(group) => group.runs.push(run),
             None => {
                 let mut earlier = groups.iter();
                 let workload = earlier.position(|group| is_comparable(group.first(), run));
                 groups.push(Group {
                     runs: vec![run],
-                    details: vec![run.details()],
                     conditions: Vec::new(),
                     family: Family::of(run),
                     workload: workload.unwrap_or(groups.len()),
@@ -303,7 +297,7 @@ pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
         group.conditions = conditions::of(group);
         let only_writes = group.family == Family::AtomicCommit && group.first().read_ratio == 0.0;
         group.ignores_reads =
-            group.runs.iter().all(|run| run.has_ignored_reads()) || (only_writes && others_read);
+            group.runs.iter().all(|run| run.writes_only) || (only_writes && others_read);
     }
     rank::rank(&mut groups);
     groups
@@ -335,7 +329,7 @@ pub(super) fn cohorts<'a>(groups: &'a [Group<'a>]) -> Vec<Vec<&'a Group<'a>>> {
 
 /// Whether two runs differ only in seed and repetition.
 pub(super) fn is_same(a: &Run, b: &Run) -> bool {
-    a.algorithm == b.algorithm && is_comparable(a, b) && a.variant() == b.variant()
+    a.algorithm == b.algorithm && is_comparable(a, b) && a.options == b.options
 }
 
 /// Whether two runs did the same work under the same conditions.
@@ -354,22 +348,28 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
                 run.payload,
                 run.durability as u8,
                 run.link.clone(),
-                run.placement.clone(),
+                (run.placement.clone(), run.split, run.origin),
                 run.coordinator.clone(),
             ),
             (run.keys, run.zipf.to_bits(), run.read_ratio.to_bits()),
         )
     };
-    key(a) == key(b) && a.locations() == b.locations() && a.faults.len() == b.faults.len() && {
-        let mut pairs = a.faults.iter().zip(&b.faults);
-        pairs.all(|(a, b)| is_same_fault(a, b))
-    }
+    let [ours, theirs] = [a, b].map(|run| run.sites.iter().map(|site| &site.name));
+    key(a) == key(b)
+        && a.load == b.load
+        && a.regions == b.regions
+        && ours.eq(theirs)
+        && a.faults.len() == b.faults.len()
+        && {
+            let mut pairs = a.faults.iter().zip(&b.faults);
+            pairs.all(|(a, b)| is_same_fault(a, b))
+        }
 }
 
 /// Compares scheduled times, not actual ones: a fault waits for the previous one, which takes
 /// longer with some algorithms.
 fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
-    let is_same_moment = match a.planned_s().zip(b.planned_s()) {
+    let is_same_moment = match a.planned_s.zip(b.planned_s) {
         Some((a, b)) => (a - b).abs() < MOMENT_S,
         None => (a.at_s - b.at_s).abs() < LATE_S,
     };

@@ -5,6 +5,8 @@ mod grid;
 mod tables;
 mod terms;
 
+#[allow(deprecated)]
+pub use crate::compat::render::html::page;
 pub(super) use comparison::own_setting;
 
 use super::{
@@ -12,10 +14,10 @@ use super::{
     conclusions,
     drawing::Drawings,
     group::{Group, groups},
-    json::{Environment, Report, Setting},
+    model::{Environment, Report, Setting},
     number::grouped,
     search::found,
-    study::Section,
+    study::Experiment,
     sweep::{self, Sweep},
     table::{called, concerned},
 };
@@ -30,41 +32,43 @@ fn part(title: &str, content: impl Into<Option<Markup>>) -> Part {
     (title.to_owned(), content.into())
 }
 
-/// The page.
-#[must_use]
-#[inline]
-pub fn page(report: &Report) -> String {
-    let groups = groups(report);
-    let drawings = Drawings::of(&groups);
-    let mut parts = vec![
-        part("Conclusions", conclusions(report, &groups)),
-        part("Comparison", comparison(&groups, &mut Terms::default())),
-        tables::searches(&found(report)),
-        swept(Sweep::of(&groups).as_ref()),
-        part("Latency by location", comparison::sites(&groups)),
-        part("Verdicts", verdicts(&groups)),
-        part(
-            "Charts",
-            charts(
-                &drawings,
-                &[Chart::Load, Chart::Percentiles, Chart::Timeline],
+impl Report {
+    /// The report as an HTML page.
+    #[must_use]
+    #[inline]
+    pub fn to_html(&self) -> String {
+        let groups = groups(self);
+        let drawings = Drawings::of(&groups);
+        let mut parts = vec![
+            part("Conclusions", conclusions(self, &groups)),
+            part("Comparison", comparison(&groups, &mut Terms::default())),
+            tables::searches(&found(self)),
+            swept(Sweep::of(&groups).as_ref()),
+            part("Latency by location", comparison::sites(&groups)),
+            part("Verdicts", verdicts(&groups)),
+            part(
+                "Charts",
+                charts(
+                    &drawings,
+                    &[Chart::Load, Chart::Percentiles, Chart::Timeline],
+                ),
             ),
-        ),
-    ];
-    parts.extend(tables::all(&groups));
-    parts.push(part("Environment", environment(&report.environment)));
-    document(
-        "Cluster report",
-        &report.command,
-        &html! {
-            @for (title, content) in parts { @if let Some(content) = content { h2 { (title) } (content) } }
-        },
-    )
+        ];
+        parts.extend(tables::all(&groups));
+        parts.push(part("Environment", environment(&self.environment)));
+        document(
+            "Cluster report",
+            &self.command,
+            &html! {
+                @for (title, content) in parts { @if let Some(content) = content { h2 { (title) } (content) } }
+            },
+        )
+    }
 }
 
 /// The page of a study.
 #[inline]
-pub(super) fn study(command: &str, sections: &[Section]) -> String {
+pub(super) fn study(command: &str, sections: &[Experiment]) -> String {
     let mut terms = Terms::default();
     document(
         "Study",
@@ -84,7 +88,7 @@ pub(super) fn study(command: &str, sections: &[Section]) -> String {
 
 /// Renders one section of a study, starting with the conclusions and the main chart.
 #[inline]
-fn study_section(section: &Section, terms: &mut Terms) -> Markup {
+fn study_section(section: &Experiment, terms: &mut Terms) -> Markup {
     let report = &section.report;
     let groups = groups(report);
     let sweep = Sweep::of(&groups);
@@ -162,7 +166,7 @@ fn verdicts(groups: &[Group<'_>]) -> Markup {
     // A reason that applies to many runs is shown once.
     let mut said: SortedSet<(bool, &str)> = SortedSet::new();
     for run in runs() {
-        for reason in run.reasons() {
+        for reason in &run.verdict.reasons {
             said.insert((run.verdict.valid, reason.as_str()));
         }
     }
@@ -180,7 +184,7 @@ fn verdicts(groups: &[Group<'_>]) -> Markup {
                     @if check.ok { "holds" } @else if check.is_broken() { "broken: " } (check.detail)
                 }
             } }
-            @if runs().all(|run| run.reasons().next().is_none()) { li { "Every run is valid." } }
+            @if runs().all(|run| run.verdict.reasons.is_empty()) { li { "Every run is valid." } }
         }
     }
 }
@@ -260,6 +264,7 @@ fn environment(environment: &Environment) -> Markup {
     let Environment {
         git,
         rustc,
+        profile,
         cpu,
         cores,
         kernel,
@@ -268,7 +273,7 @@ fn environment(environment: &Environment) -> Markup {
     html! {
         table {
             tr { th scope="row" { "commit" } td.text { code { (git) } } }
-            tr { th scope="row" { "compiler" } td.text { (rustc) } }
+            tr { th scope="row" { "compiler" } td.text { (rustc) @if let Some(profile) = profile { ", profile " (profile) } } }
             tr { th scope="row" { "CPU" } td.text { (cpu) ", " (cores) " cores" } }
             tr { th scope="row" { "kernel" } td.text { (kernel) } }
             tr { th scope="row" { "oversubscribed" } td.text { @if *oversubscribed { "yes" } @else { "no" } } }

@@ -1,19 +1,15 @@
 //! Merges several reports into one, for example one per payload size.
 //!
-//! A run measured under other conditions than the first report is marked in [`Run::placement`],
-//! since [`Run`] cannot gain a field. It then counts neither as a repetition of the other runs, nor
-//! is it ranked among them.
+//! A run measured under other conditions than the first report gets an [`origin`](Run::origin). It
+//! then counts neither as a repetition of the other runs, nor is it ranked among them.
 
 use super::{
-    Split,
     command::flags_of,
     environment::UNKNOWN,
     group::is_same,
-    json::{Report, Run, Verdict},
+    model::{Report, Run},
 };
 
-/// Precedes the report's number at the end of the placement.
-const MARK: &str = ", report ";
 /// Flags of `cargo xtask cluster` that affect the figures but are not recorded in a run.
 const FLAGS: [&str; 8] = [
     "--apply-apart",
@@ -60,8 +56,8 @@ impl Report {
             return Err(JoinError::Search);
         }
         // Reports that were joined before have lower numbers.
-        let is_taken = self.runs.iter().any(|run| run.origin() >= Some(number));
-        if is_taken || other.runs.iter().any(|run| run.origin().is_some()) {
+        let is_taken = self.runs.iter().any(|run| run.origin >= Some(number));
+        if is_taken || other.runs.iter().any(|run| run.origin.is_some()) {
             return Err(JoinError::Mixed);
         }
         let (ours, theirs) = (settings(self), settings(&other));
@@ -74,6 +70,12 @@ impl Report {
             if ours != theirs {
                 differences.push(format!("{what} {ours} and {theirs}"));
             }
+        }
+        // The other settings of the load are recorded in each run, and only separate the rows.
+        if let Some((ours, theirs)) = self.runs.first().zip(other.runs.first())
+            && ours.load.version != theirs.load.version
+        {
+            differences.extend(ours.load.differences(&theirs.load));
         }
         let differences = differences.join(", ");
         if !(mixed || differences.is_empty()) {
@@ -93,7 +95,9 @@ impl Report {
         self.command.push_str(&other.command);
         for mut run in other.runs {
             if !differences.is_empty() {
-                run.set_origin(number);
+                run.origin = Some(number);
+                // Older readers and `runs.csv` tell the reports apart by this text.
+                run.placement.push_str(&format!(", report {number}"));
                 run.verdict.reasons.push(format!(
                     "report {number}: measured under other conditions than the first: {differences}"
                 ));
@@ -122,7 +126,7 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
         ("checked history", of(|run| run.check.is_some().to_string())),
         ("system", of(system)),
         // The environment is that of the clients' machine.
-        ("place", of(|run| Split::of(&run.placement).0.to_owned())),
+        ("place", of(|run| run.placement.clone())),
     ];
     settings.extend(FLAGS.map(|flag| (flag, value(&report.command, flag))));
     settings
@@ -130,9 +134,7 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
 
 /// The name and version of the measured system.
 fn system(run: &Run) -> String {
-    let mut reasons = run.verdict.reasons.iter();
-    let other = reasons.find_map(|reason| reason.strip_prefix(Verdict::ANOTHER_SYSTEM));
-    other.unwrap_or("ours").to_owned()
+    run.system.as_deref().unwrap_or("ours").to_owned()
 }
 
 /// The values of a flag in a command. For joined reports, the first command is used.
@@ -158,23 +160,10 @@ fn is_copy(a: &Run, b: &Run) -> bool {
     a.operations > 0 && figures(a) == figures(b) && is_same(a, b)
 }
 
-impl Run {
-    /// The number of this run's report, if its conditions differ from those of the first report.
-    pub(super) fn origin(&self) -> Option<u32> {
-        let (place, _) = Split::of(&self.placement);
-        place.rsplit_once(MARK)?.1.parse().ok()
-    }
-
-    fn set_origin(&mut self, number: u32) {
-        let (place, split) = Split::of(&self.placement);
-        self.placement = split.at(&format!("{place}{MARK}{number}"));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{html, table};
+    use crate::report::Split;
 
     /// Raft, and Paxos with half its throughput.
     fn report(payload: u32) -> Report {
@@ -194,7 +183,7 @@ mod tests {
     }
 
     fn ranks(report: &Report) -> [usize; 3] {
-        let text = table::render(report);
+        let text = report.to_text();
         ["#1", "#2", "#3"].map(|rank| text.matches(rank).count())
     }
 
@@ -220,7 +209,7 @@ mod tests {
         }
         let mut joined = report(64);
         joined.join(other, 2, false).unwrap();
-        let text = table::render(&joined);
+        let text = joined.to_text();
         assert!(text.contains(", 100 keys, zipf 0.99"), "{text}");
     }
 
@@ -234,7 +223,7 @@ mod tests {
             report
         });
         joined.join(other, 2, false).unwrap();
-        let text = table::render(&joined);
+        let text = joined.to_text();
         let is_named = |clients| text.contains(&format!("500 /s open, {clients} clients"));
         assert!(is_named(2) && is_named(64), "{text}");
     }
@@ -251,12 +240,12 @@ mod tests {
             Err(JoinError::Conditions(differences.into()))
         );
         assert_eq!(joined, alone);
-        other.runs[0].placement = Split::Groups(8).at("same host");
+        other.runs[0].split = Split::Groups(8);
         joined.join(other, 2, true).unwrap();
         assert_eq!(joined.runs[2].title(), "raft, 8 groups, report 2");
         assert_eq!(joined.runs[3].title(), "paxos, report 2");
         assert_eq!(ranks(&joined), [3, 1, 0]);
-        assert!(html::page(&joined).contains(differences));
+        assert!(joined.to_html().contains(differences));
         let read: Report = serde_json::from_str(&joined.to_json()).unwrap();
         assert_eq!(read, joined);
         // A third report would get the number that the second has.
@@ -279,7 +268,10 @@ mod tests {
         far.runs
             .iter_mut()
             .for_each(|run| run.placement = "nodes on db1".into());
+        let mut newer = report(64);
+        newer.runs.iter_mut().for_each(|run| run.load.version = 2);
         for (other, differences) in [
+            (newer, "load version 1 and 2"),
             (
                 paused,
                 "--fault kill:leader@3s and kill:leader@3s pause:1@1s+2s",
@@ -317,7 +309,7 @@ mod tests {
             (report(64), report(1024), "first: changes since the commit"),
         ] {
             joined.join(other, 2, false).unwrap();
-            let text = table::render(&joined);
+            let text = joined.to_text();
             assert!(text.contains(what), "{text}");
         }
     }
@@ -325,7 +317,7 @@ mod tests {
     #[test]
     fn a_search_is_not_joined() {
         let mut searched = report(64);
-        searched.searches = vec![crate::report::json::Search {
+        searched.searches = vec![crate::report::model::Search {
             algorithm: "raft".into(),
             repetition: 0,
             bound_us: 10_000,

@@ -14,29 +14,26 @@ pub mod compare;
 mod conclusions;
 mod conditions;
 mod csv;
-mod details;
 mod drawing;
 pub mod environment;
 mod group;
 pub mod html;
-mod idle;
 mod join;
-pub mod json;
 mod missing;
+pub mod model;
 mod number;
-mod planned;
 mod search;
 mod sites;
-mod split;
 pub mod study;
 mod summary;
 mod sweep;
 pub mod table;
-mod written;
+pub(crate) mod upgrade;
 
+pub use crate::compat::json;
 pub use command::flags_of;
 pub use join::JoinError;
-pub use split::Split;
+pub use model::Split;
 pub use sweep::Figure;
 
 use crate::baseline::Baseline;
@@ -44,7 +41,7 @@ use consensus_core::sorted::SortedSet;
 use consensus_core::text::{self, TextError};
 use consensus_node_core::files;
 use drawing::Drawings;
-use json::{Report, Run, SCHEMA};
+use model::{Report, Run, SCHEMA};
 use std::{
     fs,
     io::{self, ErrorKind},
@@ -141,7 +138,7 @@ impl Report {
         for end in drawing::ENDS {
             remove_old(&Self::drawing(dir, end))?;
         }
-        write(&dir.join("report.html"), &html::page(self))
+        write(&dir.join("report.html"), &self.to_html())
     }
 
     /// Reads `report.json` in `dir`, or `dir` itself if it is a file or a pipe. Accepts text that a
@@ -202,7 +199,7 @@ impl Report {
     #[inline]
     pub fn rebuild(dir: &Path) -> Result<Self, ReportError> {
         let report = Self::read(dir)?;
-        write(&Self::page(dir), &html::page(&report))?;
+        write(&Self::page(dir), &report.to_html())?;
         Ok(report)
     }
 
@@ -247,7 +244,7 @@ impl Run {
         !self
             .check
             .as_ref()
-            .is_some_and(json::CheckReport::is_broken)
+            .is_some_and(model::CheckReport::is_broken)
     }
 
     /// Whether it has figures. A run that was aborted or violated a safety property has none, and
@@ -317,7 +314,7 @@ fn is_run(name: &str) -> bool {
 fn timeline(run: &Run) -> String {
     let mut text = String::from("second,operations,p50_us,p99_us,max_us\n");
     for point in &run.timeline {
-        let json::TimelinePoint {
+        let model::TimelinePoint {
             second,
             operations,
             p50,

@@ -2,8 +2,8 @@
 //! could not be measured.
 
 use super::{
-    json::{Latency, Report, Search, SearchStep},
     missing::figure,
+    model::{Latency, Report, Search, SearchStep},
     number::{grouped, with_range},
 };
 use crate::statistics::median;

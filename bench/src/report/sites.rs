@@ -2,7 +2,7 @@
 
 use super::{
     group::Group,
-    json::{Latency, Site},
+    model::{Latency, Site},
 };
 
 /// The kinds of operations whose latencies are shown apart.
@@ -45,7 +45,7 @@ impl SiteRow {
         let row = |(at, site): (usize, &Site)| {
             let times = |of: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
                 let median = |percentile: fn(Latency) -> u64| {
-                    group.detail(|details| Some(percentile(of(details.sites.get(at)?)?) as f64))
+                    group.detail(|run| Some(percentile(of(run.sites.get(at)?)?) as f64))
                 };
                 let p50 = median(|latency| latency.p50);
                 let predicted = predicted.filter(|_| !p50.is_nan());
@@ -61,7 +61,7 @@ impl SiteRow {
                 reads: times(|site| site.reads_us, site.predicted_read_us),
             }
         };
-        let sites = group.details[0].sites.iter().enumerate();
+        let sites = group.first().sites.iter().enumerate();
         sites.filter(|_| group.is_safe()).map(row).collect()
     }
 
@@ -109,8 +109,8 @@ impl Column {
 /// without regions all sites are alike, and are left out.
 pub(super) fn rows<'a>(groups: &[&'a Group<'a>]) -> Vec<(&'a Group<'a>, SiteRow)> {
     let is_shown = |group: &&&Group<'_>| {
-        let details = &group.details[0];
-        !details.regions.is_empty() || !details.swept.contains(&super::json::Setting::Proposers)
+        let run = group.first();
+        !run.regions.is_empty() || !run.swept.contains(&super::model::Setting::Proposers)
     };
     let mut rows: Vec<_> = groups
         .iter()

@@ -1,8 +1,11 @@
 //! A study: several reports, each on one question, rendered as one page, text or JSON document.
 
+#[allow(deprecated)]
+pub use crate::compat::render::study::{Section, page, render, to_json};
+
 use super::{
     html,
-    json::{Report, SCHEMA},
+    model::{Report, SCHEMA},
     table,
 };
 use serde::Serialize;
@@ -10,7 +13,7 @@ use serde::Serialize;
 /// One question and the measurements that answer it.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[non_exhaustive]
-pub struct Section {
+pub struct Experiment {
     /// A short identifier, such as `contention`: the section's anchor on the page.
     pub name: String,
     /// The heading.
@@ -21,8 +24,8 @@ pub struct Section {
     pub report: Report,
 }
 
-impl Section {
-    /// A section with these fields.
+impl Experiment {
+    /// An experiment with these fields.
     #[must_use]
     pub fn new(name: &str, title: &str, question: &str, report: Report) -> Self {
         Self {
@@ -34,56 +37,78 @@ impl Section {
     }
 }
 
-/// The HTML page of a study that was started with `command`.
-#[must_use]
-#[inline]
-pub fn page(command: &str, sections: &[Section]) -> String {
-    html::study(command, sections)
+/// The experiments of one command.
+#[derive(Clone, Debug)]
+pub struct Study<'a> {
+    command: &'a str,
+    experiments: &'a [Experiment],
 }
 
-/// The text for a terminal: the title, question, conclusions and tables of each section.
-#[must_use]
-pub fn render(sections: &[Section]) -> String {
-    let text = |section: &Section| {
-        let (question, tables) = (
-            table::wrapped(&section.question, ""),
-            table::render(&section.report),
-        );
-        format!("== {} ==\n{question}\n{tables}", section.title)
-    };
-    sections.iter().map(text).collect::<Vec<_>>().join("\n")
-}
-
-/// The study as indented JSON, with a final newline. `conclusions` has those of all sections, each
-/// after the title of its section; `studies` has the sections.
-#[must_use]
-#[inline]
-pub fn to_json(command: &str, sections: &[Section]) -> String {
-    #[derive(Serialize)]
-    struct Study<'a> {
-        conclusions: Vec<String>,
-        schema: u32,
-        command: &'a str,
-        studies: Vec<Concluded<'a, Section>>,
+impl<'a> Study<'a> {
+    /// A study that was started with `command`.
+    #[must_use]
+    pub const fn new(command: &'a str, experiments: &'a [Experiment]) -> Self {
+        Self {
+            command,
+            experiments,
+        }
     }
-    let mut study = Study {
-        conclusions: Vec::new(),
-        schema: SCHEMA,
-        command,
-        studies: Vec::new(),
-    };
-    for section in sections {
-        let conclusions = section.report.conclusions();
-        let titled = conclusions
+
+    /// The HTML page.
+    #[must_use]
+    #[inline]
+    pub fn to_html(&self) -> String {
+        html::study(self.command, self.experiments)
+    }
+
+    /// The text for a terminal: the title, question, conclusions and tables of each section.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let text = |section: &Experiment| {
+            let (question, tables) = (
+                table::wrapped(&section.question, ""),
+                section.report.to_text(),
+            );
+            format!("== {} ==\n{question}\n{tables}", section.title)
+        };
+        self.experiments
             .iter()
-            .map(|text| format!("{}: {text}", section.title));
-        study.conclusions.extend(titled);
-        study.studies.push(Concluded {
-            conclusions,
-            rest: section,
-        });
+            .map(text)
+            .collect::<Vec<_>>()
+            .join("\n")
     }
-    serde_json::to_string_pretty(&study).expect("all keys are strings") + "\n"
+
+    /// The study as indented JSON, with a final newline. `conclusions` has those of all sections, each
+    /// after the title of its section; `studies` has the sections.
+    #[must_use]
+    #[inline]
+    pub fn to_json(&self) -> String {
+        #[derive(Serialize)]
+        struct Document<'a> {
+            conclusions: Vec<String>,
+            schema: u32,
+            command: &'a str,
+            studies: Vec<Concluded<'a, Experiment>>,
+        }
+        let mut study = Document {
+            conclusions: Vec::new(),
+            schema: SCHEMA,
+            command: self.command,
+            studies: Vec::new(),
+        };
+        for section in self.experiments {
+            let conclusions = section.report.conclusions();
+            let titled = conclusions
+                .iter()
+                .map(|text| format!("{}: {text}", section.title));
+            study.conclusions.extend(titled);
+            study.studies.push(Concluded {
+                conclusions,
+                rest: section,
+            });
+        }
+        serde_json::to_string_pretty(&study).expect("all keys are strings") + "\n"
+    }
 }
 
 /// A JSON object that opens with `conclusions`. They are computed, so readers ignore them.

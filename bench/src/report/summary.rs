@@ -3,7 +3,7 @@
 
 use super::{
     group::Group,
-    json::{FaultReport, Latency, Run},
+    model::{FaultReport, Latency, Run},
     number::{decimals, grouped, micros},
 };
 

@@ -10,8 +10,8 @@ use super::{
     conditions,
     drawing::Key,
     group::{Group, groups},
-    json::{Details, Report, Run, Setting},
     missing::figure,
+    model::{Report, Run, Setting},
     number::{grouped, short_time},
 };
 
@@ -53,13 +53,13 @@ impl Figure {
     }
 
     /// `NaN` where it was not measured.
-    fn of(self, run: &Run, details: &Details) -> f64 {
+    fn of(self, run: &Run) -> f64 {
         match self {
             Self::Goodput => run.throughput_ops,
             Self::MedianLatency => figure(&run.latency_us, |latency| latency.p50 as f64),
             Self::TailLatency => figure(&run.latency_us, |latency| latency.p99 as f64),
-            Self::Retries => details.retries.unwrap_or(f64::NAN),
-            Self::Stall => details.longest_stall_ms.map_or(f64::NAN, |ms| ms * 1e3),
+            Self::Retries => run.per_operation.retries.unwrap_or(f64::NAN),
+            Self::Stall => run.longest_stall_ms.map_or(f64::NAN, |ms| ms * 1e3),
         }
     }
 
@@ -107,7 +107,7 @@ impl<'a> Series<'a> {
 impl<'a> Sweep<'a> {
     /// None unless some algorithm was measured at several values of one setting.
     pub(super) fn of(groups: &'a [Group<'a>]) -> Option<Self> {
-        let named = groups.iter().flat_map(|group| &group.details[0].swept);
+        let named = groups.iter().flat_map(|group| &group.first().swept);
         let mut axes = named.copied().collect::<Vec<_>>();
         axes.dedup();
         let mut sweeps = axes
@@ -124,7 +124,7 @@ impl<'a> Sweep<'a> {
             if run.is_baseline() || run.share.is_some() || !group.is_safe() {
                 continue;
             }
-            let (name, value) = (run.title(), axis.value(run));
+            let (name, value) = (run.title(), run.setting(axis));
             let known = key.iter().find(|(_, known)| *known == name);
             let style = known.map(|(style, _)| *style).unwrap_or_else(|| {
                 let style = Style::next(&run.algorithm, key.iter().map(|(style, _)| *style));
@@ -164,7 +164,7 @@ impl<'a> Sweep<'a> {
 
     /// Whether a group is at the lowest and at the highest value of its series. Both, if it is in none.
     pub(super) fn ends(&self, group: &Group<'_>) -> (bool, bool) {
-        let value = self.axis.value(group.first());
+        let value = group.first().setting(self.axis);
         let mut all = self.panels.iter().flat_map(|panel| &panel.series);
         let has_group = |series: &&Series<'_>| {
             let found = series.at(value);

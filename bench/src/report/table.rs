@@ -1,11 +1,14 @@
 //! The comparison as a table for a terminal.
 
+#[allow(deprecated)]
+pub use crate::compat::render::table::{first_look, preview, regions, render};
+
 use super::{
     caveats::MANY_ABORTS,
     conclusions,
     conditions::{self, printable},
     group::{Family, Group, brackets, groups, sorted},
-    json::{Durability, Latency, Report, Run},
+    model::{Durability, Latency, Report, Run},
     number::{counted, decimals, grouped, micros, percent, rate},
     search::found,
     sites, summary,
@@ -14,74 +17,78 @@ use crate::workload::Workload;
 use comfy_table::{CellAlignment, Table, presets};
 use consensus_core::sorted::SortedSet;
 
-/// One run in a line, to be shown while others are measured: `raft: 54 182 operations/s, p50 890 µs`.
-#[must_use]
-pub fn preview(run: &Run) -> String {
-    let result = match run.operations {
-        0 => "no operation completed".to_owned(),
-        _ if !run.has_figures() => "no figures: a safety property was broken".to_owned(),
-        _ => format!(
-            "{} operations/s, p50 {}",
-            rate(run.throughput_ops),
-            micros(run.latency_us.p50 as f64)
-        ),
-    };
-    let mark = match run.abort_share() {
-        _ if !run.verdict.valid => " (invalid)".to_owned(),
-        _ if run.details().livelocked => " (livelock)".to_owned(),
-        share if share >= MANY_ABORTS => format!(" ({} aborted)", percent(share)),
-        _ => String::new(),
-    };
-    format!("{}: {result}{mark}", run.title())
+impl Run {
+    /// One run in a line, to be shown while others are measured: `raft: 54 182 operations/s, p50 890 µs`.
+    #[must_use]
+    pub fn preview(&self) -> String {
+        let result = match self.operations {
+            0 => "no operation completed".to_owned(),
+            _ if !self.has_figures() => "no figures: a safety property was broken".to_owned(),
+            _ => format!(
+                "{} operations/s, p50 {}",
+                rate(self.throughput_ops),
+                micros(self.latency_us.p50 as f64)
+            ),
+        };
+        let mark = match self.abort_share() {
+            _ if !self.verdict.valid => " (invalid)".to_owned(),
+            _ if self.livelocked => " (livelock)".to_owned(),
+            share if share >= MANY_ABORTS => format!(" ({} aborted)", percent(share)),
+            _ => String::new(),
+        };
+        format!("{}: {result}{mark}", self.title())
+    }
 }
 
-/// The table alone.
-#[must_use]
-pub fn first_look(report: &Report) -> String {
-    compared(&groups(report))
-}
+impl Report {
+    /// The table alone.
+    #[must_use]
+    pub fn main_table(&self) -> String {
+        compared(&groups(self))
+    }
 
-/// The conclusions, the tables, the reasons why runs are invalid, and warnings.
-#[must_use]
-pub fn render(report: &Report) -> String {
-    let groups = groups(report);
-    let conclusions = conclusions::of(report, &groups);
-    let mut text: String = conclusions.iter().map(|text| wrapped(text, "- ")).collect();
-    text.push('\n');
-    text.push_str(&compared(&groups));
-    if let Some(brackets) = brackets(&groups) {
-        text.push_str(&format!("in brackets: {brackets}\n"));
-    }
-    text.push_str(&contention(&groups));
-    text.push_str(&locations(&groups));
-    for run in groups.iter().flat_map(|group| &group.runs) {
-        if let Some(floor) = &run.floor {
-            text.push_str(&format!("{}: {floor}\n", called(&groups, run)));
+    /// The conclusions, the tables, the reasons why runs are invalid, and warnings.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let groups = groups(self);
+        let conclusions = conclusions::of(self, &groups);
+        let mut text: String = conclusions.iter().map(|text| wrapped(text, "- ")).collect();
+        text.push('\n');
+        text.push_str(&compared(&groups));
+        if let Some(brackets) = brackets(&groups) {
+            text.push_str(&format!("in brackets: {brackets}\n"));
         }
-    }
-    text.push_str(&idle(&groups));
-    text.push_str(&searches(report));
-    for group in groups.iter().filter(|group| group.is_safe()) {
-        let title = called(&groups, group.first());
-        if let Some(gap) = summary::omission(group) {
-            text.push_str(&format!("{title}: {}\n", gap.sentence()));
+        text.push_str(&contention(&groups));
+        text.push_str(&locations(&groups));
+        for run in groups.iter().flat_map(|group| &group.runs) {
+            if let Some(floor) = &run.floor {
+                text.push_str(&format!("{}: {floor}\n", called(&groups, run)));
+            }
         }
-        let faults = group.runs.iter().flat_map(|run| &run.faults);
-        for told in faults.filter_map(summary::recovered) {
-            text.push_str(&format!("{title}: {told}\n"));
+        text.push_str(&idle(&groups));
+        text.push_str(&searches(self));
+        for group in groups.iter().filter(|group| group.is_safe()) {
+            let title = called(&groups, group.first());
+            if let Some(gap) = summary::omission(group) {
+                text.push_str(&format!("{title}: {}\n", gap.sentence()));
+            }
+            let faults = group.runs.iter().flat_map(|run| &run.faults);
+            for told in faults.filter_map(summary::recovered) {
+                text.push_str(&format!("{title}: {told}\n"));
+            }
         }
+        text.push_str(&notes(&groups));
+        if let Some(profile) = self.environment.profile.as_deref() {
+            text.push_str(&format!("built with the Cargo profile `{profile}`\n"));
+        }
+        text
     }
-    text.push_str(&notes(&groups));
-    if let Some(profile) = report.environment.build().1 {
-        text.push_str(&format!("built with the Cargo profile `{profile}`\n"));
-    }
-    text
-}
 
-/// One line for each placement of nodes in regions; empty if there are no regions.
-#[must_use]
-pub fn regions(report: &Report) -> String {
-    region_lines(&groups(report))
+    /// One line for each placement of nodes in regions; empty if there are no regions.
+    #[must_use]
+    pub fn region_lines(&self) -> String {
+        region_lines(&groups(self))
+    }
 }
 
 fn region_lines(groups: &[Group<'_>]) -> String {
@@ -192,9 +199,9 @@ fn contention(groups: &[Group<'_>]) -> String {
         vec![
             called(groups, group.first()),
             rate(group.goodput()),
-            decimals(group.detail(|details| details.retries), 2),
-            micros(group.detail(|details| details.longest_stall_ms) * 1e3),
-            decimals(group.detail(|details| details.fairness), 2),
+            decimals(group.detail(|run| run.per_operation.retries), 2),
+            micros(group.detail(|run| run.longest_stall_ms) * 1e3),
+            decimals(group.detail(|run| run.fairness), 2),
         ]
     };
     let shown = sorted(groups).into_iter();
@@ -525,7 +532,7 @@ pub(super) fn concerned(groups: &[Group<'_>], is_valid: bool, reason: &str) -> V
 }
 
 fn has_reason(run: &Run, reason: &str) -> bool {
-    run.reasons().any(|told| told == reason)
+    run.verdict.reasons.iter().any(|told| told == reason)
 }
 
 pub(super) fn load(run: &Run) -> String {
@@ -593,7 +600,7 @@ fn notes(groups: &[Group<'_>]) -> String {
     let mut text = String::new();
     let mut warnings = SortedSet::new();
     for run in groups.iter().flat_map(|group| &group.runs) {
-        for reason in run.reasons() {
+        for reason in &run.verdict.reasons {
             if run.verdict.valid {
                 warnings.insert(reason);
             } else {

@@ -4,7 +4,7 @@ mod drawings;
 mod files;
 
 use super::{
-    json::{CheckReport, Report, Run},
+    model::{CheckReport, Report, Run},
     *,
 };
 use crate::recorder::{Kind, Outcome, Recorder, Sample, Window};
@@ -81,7 +81,7 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
     let mut report = sample();
     let text = report.to_json();
     assert!(!text.contains("groups"), "one group is not mentioned");
-    report.runs[0].placement = Split::Groups(48).at("same host");
+    report.runs[0].split = Split::Groups(48);
     let text = report.to_json();
     assert!(
         text.contains("\"placement\": \"same host\",\n      \"groups\": 48"),
@@ -90,7 +90,7 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
     let read: Report = serde_json::from_str(&text).unwrap();
     assert_eq!(read.runs[0], report.runs[0]);
     assert_eq!(read.runs[0].title(), "raft, 48 groups");
-    let comparison = compare::Comparison::new(&sample(), &read);
+    let comparison = compare::Comparison::between(&sample(), &read);
     assert!(comparison.is_empty(), "{comparison:?}");
 }
 
@@ -98,16 +98,14 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
 fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     let (old, mut report) = (sample(), sample());
     let run = &mut report.runs[0];
-    run.set_idle_cores(0.9);
-    run.set_idle_cores(0.015_34);
-    assert_eq!(run.idle_cores(), Some(0.0153));
-    assert_eq!(old.runs[0].idle_cores(), None);
+    run.idle_cores = Some(0.0153);
+    assert_eq!(old.runs[0].idle_cores, None);
     let text = report.to_json();
     assert!(text.contains("\"idle_cores\": 0.0153"), "{text}");
     assert!(!text.contains("idle: "), "{text}");
     let read: Report = serde_json::from_str(&text).unwrap();
     assert_eq!(read, report);
-    let table = table::render(&report);
+    let table = report.to_text();
     assert!(
         table.contains("when idle: raft 1.5 % of a core\n"),
         "{table}"
@@ -116,22 +114,22 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
         !table.contains("idle: all nodes"),
         "it is no warning: {table}"
     );
-    assert!(!table::render(&old).contains("when idle"));
+    assert!(!old.to_text().contains("when idle"));
     // It is compared only if both reports have it.
     let idle = |old: &Report, new: &Report| {
-        let comparison = compare::Comparison::new(old, new);
+        let comparison = compare::Comparison::between(old, new);
         let mut differences = comparison.differences.into_iter();
         differences.find(|difference| difference.metric == "idle CPU")
     };
     assert!(idle(&old, &report).is_none());
     let mut worse = report.clone();
-    worse.runs[0].set_idle_cores(0.5);
+    worse.runs[0].idle_cores = Some(0.5);
     assert!(idle(&report, &worse).is_some());
 }
 
 #[test]
 fn page_loads_no_external_resources() {
-    let page = html::page(&report());
+    let page = report().to_html();
     for reference in [
         "http:", "https:", "//", "<script", "<link", "@import", "url(",
     ] {
@@ -157,7 +155,7 @@ fn invalid_load_is_named_among_several() {
     report.runs.push(other);
     let told = |report: &Report, name: &str| {
         let line = format!("invalid: {name}, repetition 0: starved");
-        table::render(report).contains(&line) && html::page(report).contains(name)
+        report.to_text().contains(&line) && report.to_html().contains(name)
     };
     assert!(told(&report, "raft, 8 clients closed"));
     report.runs[1].payload = 64;
@@ -188,7 +186,7 @@ fn a_warning_names_its_runs_unless_it_is_for_all() {
         run("echo", 8, 0, &[]),
     ];
     report.runs = runs;
-    let (table, page) = (table::render(&report), html::page(&report));
+    let (table, page) = (report.to_text(), report.to_html());
     assert!(table.contains("\nwarning: all\n"), "{table}");
     assert!(page.contains(">raft, paxos: all<"), "{page}");
     for told in [
@@ -203,7 +201,7 @@ fn a_warning_names_its_runs_unless_it_is_for_all() {
 
 #[test]
 fn the_page_shows_command_environment_faults_and_verdicts() {
-    let page = html::page(&report());
+    let page = report().to_html();
     for shown in [
         "cargo xtask cluster --algorithm raft",
         "0123456789ab-dirty",
@@ -219,7 +217,7 @@ fn the_page_shows_command_environment_faults_and_verdicts() {
 #[test]
 fn a_run_that_broke_a_safety_property_publishes_no_figures() {
     let report = report();
-    for text in [html::page(&report), table::render(&report)] {
+    for text in [report.to_html(), report.to_text()] {
         assert!(!text.contains("77 777"), "{text}");
         assert!(text.contains("a stale read"));
     }
@@ -227,7 +225,7 @@ fn a_run_that_broke_a_safety_property_publishes_no_figures() {
 
 #[test]
 fn invalid_runs_and_baselines_are_shown_and_never_ranked() {
-    let text = table::render(&report());
+    let text = report().to_text();
     let line = |name: &str| {
         let found = rows(&text).find(|line| line.contains(name));
         found
@@ -256,7 +254,7 @@ fn repetitions_are_one_row_with_an_interval() {
         ..run.clone()
     };
     report.runs = vec![again(0, 9_000.0), again(1, 10_000.0), again(2, 11_000.0)];
-    let text = table::render(&report);
+    let text = report.to_text();
     assert_eq!(
         rows(&text).filter(|row| row.contains(" raft ")).count(),
         1,
@@ -269,10 +267,10 @@ fn repetitions_are_one_row_with_an_interval() {
 fn stalled() -> Report {
     let mut report = report();
     let mut run = report.runs[0].clone();
-    (run.mode, run.rate) = (json::Loop::Open, Some(2_000.0));
+    (run.mode, run.rate) = (model::Loop::Open, Some(2_000.0));
     (run.latency_us.p99, run.service_us.p99) = (812_000, 2_900);
     run.faults.truncate(1);
-    run.faults[0].recovery = Some(json::Recovery {
+    run.faults[0].recovery = Some(model::Recovery {
         detect_ms: Some(251.0),
         elect_ms: Some(10.0),
         commit_ms: Some(151.0),
@@ -288,13 +286,13 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
     let report = stalled();
     let said = "p99 counted from the intended start is 812.00 ms, from the sending 2.90 ms: 280 times, 2.4 \
                 orders of magnitude";
-    let text = table::render(&report);
+    let text = report.to_text();
     assert!(
         text.contains("service p99") && text.contains("2.90 ms"),
         "{text}"
     );
     assert!(text.contains(said), "{text}");
-    let page = html::page(&report);
+    let page = report.to_html();
     assert!(
         page.contains(said) && page.contains("the sending"),
         "{page}"
@@ -302,16 +300,16 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
     // In a closed loop both times are the same, so there is no sentence.
     let mut closed = report;
     closed.runs[0].rate = None;
-    assert!(!table::render(&closed).contains("orders of magnitude"));
-    assert!(!html::page(&closed).contains("the sending"));
+    assert!(!closed.to_text().contains("orders of magnitude"));
+    assert!(!closed.to_html().contains("the sending"));
 }
 
 #[test]
 fn outage_is_reported_by_phase() {
     let report = stalled();
     let said = "kill leader (node 1) at 3.00 s: detect 251 ms, elect 10 ms, first commit 151 ms (known to 6 ms)";
-    assert!(table::render(&report).contains(said));
-    let page = html::page(&report);
+    assert!(report.to_text().contains(said));
+    let page = report.to_html();
     for cell in [
         "\"outage\">412 ms</td>",
         "\"detect\">251 ms</td>",
@@ -342,14 +340,14 @@ fn outages_and_failures_are_those_of_all_repetitions() {
         again(1, Some(300.0), 20),
         again(2, Some(310.0), 30),
     ];
-    let text = table::render(&report);
+    let text = report.to_text();
     assert!(
         text.contains(" 310 ms") && !text.contains(" 900 ms"),
         "{text}"
     );
     assert!(text.contains(" 30 timed out"), "{text}");
     report.runs = vec![slow, again(1, None, 20), again(2, None, 30)];
-    let text = table::render(&report);
+    let text = report.to_text();
     assert!(text.contains("> 5000 ms"), "{text}");
 }
 
@@ -358,22 +356,24 @@ fn outages_and_failures_are_those_of_all_repetitions() {
 fn unfinished_outage_has_its_observed_length() {
     let mut report = stalled();
     report.runs[0].faults[0].outage_ms = None;
-    let (text, page) = (table::render(&report), html::page(&report));
+    let (text, page) = (report.to_text(), report.to_html());
     assert!(text.contains("> 5000 ms"), "{text}");
     assert!(page.contains("\"outage\">&gt; 5000 ms</td>"), "{page}");
     report.runs[0].faults[0].recovery = None;
-    assert!(html::page(&report).contains("&gt; 5000 ms"));
+    assert!(report.to_html().contains("&gt; 5000 ms"));
 }
 
 /// Its target was down already, or the run was over.
 #[test]
 fn fault_that_was_not_injected_has_no_outage() {
-    for why in [json::FaultReport::NO_TARGET, json::FaultReport::TOO_LATE] {
+    for why in [model::FaultReport::NO_TARGET, model::FaultReport::TOO_LATE] {
         let mut report = stalled();
         let fault = &mut report.runs[0].faults[0];
         (fault.outage_ms, fault.recovery) = (None, None);
         fault.detail = Some(format!("it was never injected: {why}"));
-        let (text, page) = (table::render(&report), html::page(&report));
+        // Older releases wrote only this text.
+        let report: Report = serde_json::from_str(&report.to_json()).unwrap();
+        let (text, page) = (report.to_text(), report.to_html());
         assert!(!text.contains("> 5000 ms"), "{text}");
         assert!(!page.contains("&gt; 5000 ms"), "{page}");
     }
@@ -388,7 +388,7 @@ fn aborted_run_is_marked_and_has_no_figures() {
     run.verdict.valid = false;
     run.verdict.reasons = vec!["broke off: node 2 has ended".into()];
     report.runs = vec![run];
-    for text in [table::render(&report), html::page(&report)] {
+    for text in [report.to_text(), report.to_html()] {
         assert!(text.contains("broke off: node 2 has ended"), "{text}");
         assert!(
             !text.contains("5000 ms") && !text.contains(">0</span>"),
@@ -406,7 +406,7 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
             algorithm: algorithm.into(),
             share: Some(share),
             rate: Some(100.0 * f64::from(share)),
-            mode: json::Loop::Open,
+            mode: model::Loop::Open,
             ..run.clone()
         };
         (run.latency_us.p50, run.latency_us.p99) = (400, p99);
@@ -417,12 +417,12 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
         share("raft", 50, 700),
         share("raft", 100, 9_000),
     ];
-    let search = |algorithm: &str, rate| json::Search {
+    let search = |algorithm: &str, rate| model::Search {
         algorithm: algorithm.into(),
         repetition: 0,
         bound_us: 10_000,
         rate: Some(rate),
-        steps: vec![json::SearchStep {
+        steps: vec![model::SearchStep {
             rate: 2.0 * rate,
             throughput_ops: rate,
             p99_us: 70_000,
@@ -431,7 +431,7 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
         }],
     };
     report.searches = vec![search("paxos", 5_000.0), search("raft", 10_000.0)];
-    let text = table::render(&report);
+    let text = report.to_text();
     assert!(text.contains("ops/s with p99 within 10.00 ms"), "{text}");
     let place = |what: &str| {
         text.rfind(what)
@@ -444,7 +444,7 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     );
     assert!(text.contains("400 µs, 700 µs"), "{text}");
     assert!(!text.contains('#') && text.contains("of search"), "{text}");
-    let page = html::page(&report);
+    let page = report.to_html();
     assert!(page.contains("20 000 /s: p99 70.00 ms, did not hold: p99 is 70000 µs"));
 }
 
@@ -464,7 +464,7 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
     report.runs = vec![at("raft", 3.04), at("paxos", 3.06), at("twophase", 5.0)];
     report.runs[1].throughput_ops /= 2.0;
     let ranks = |report: &Report| {
-        let text = table::render(report);
+        let text = report.to_text();
         ["#1", "#2"].map(|rank| text.matches(rank).count())
     };
     assert_eq!(ranks(&report), [2, 1]);
@@ -473,10 +473,10 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
     report.runs[1].throughput_ops /= 2.0;
     assert_eq!(ranks(&report), [2, 0], "an old report does not say so");
     for run in &mut report.runs {
-        run.faults[0].set_planned_s(3.0);
+        run.faults[0].planned_s = Some(3.0);
     }
     assert_eq!(ranks(&report), [1, 1]);
-    report.runs[1].faults[0].set_planned_s(3.7);
+    report.runs[1].faults[0].planned_s = Some(3.7);
     assert_eq!(ranks(&report), [2, 0], "other faults");
 }
 
@@ -495,12 +495,12 @@ fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
             throughput_ops: 99_999.0,
             ..good.clone()
         };
-        bad.verdict = json::Verdict {
+        bad.verdict = model::Verdict {
             valid: false,
             reasons: vec![reason.into()],
         };
         report.runs = vec![bad, good];
-        let text = table::render(&report);
+        let text = report.to_text();
         let row = |name: &str| {
             rows(&text)
                 .find(|line| line.contains(name))
@@ -510,7 +510,7 @@ fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
         assert!(row(" paxos ").contains("invalid"), "{text}");
         assert!(row(" raft ").contains("#1"), "{text}");
         assert!(text.contains(&format!("invalid: paxos, repetition 0: {reason}")));
-        let page = html::page(&report);
+        let page = report.to_html();
         assert!(page.contains("class=\"invalid\"") && page.contains(reason));
     }
 }
@@ -519,11 +519,13 @@ fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
 fn a_preview_has_figures_only_where_something_was_measured() {
     let runs = sample().runs;
     assert!(
-        table::preview(&runs[0]).starts_with("raft: 10 000 operations/s, p50 "),
+        runs[0]
+            .preview()
+            .starts_with("raft: 10 000 operations/s, p50 "),
         "{}",
-        table::preview(&runs[0])
+        runs[0].preview()
     );
     let mut nothing = runs[0].clone();
     nothing.operations = 0;
-    assert_eq!(table::preview(&nothing), "raft: no operation completed");
+    assert_eq!(nothing.preview(), "raft: no operation completed");
 }

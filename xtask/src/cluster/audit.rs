@@ -10,7 +10,7 @@
 
 use super::{fault::Schedule, load::Transfers, nodes::Nodes, plan::Plan};
 use crate::algorithms::Catalogue;
-use bench::{app::bank::body, report::json::CheckReport};
+use bench::{app::bank::body, report::model::CheckReport};
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire,
     bank::{Operation, Outcome, Update},

@@ -14,10 +14,7 @@ use crate::{
     output::eshowln,
     variant::Defaults,
 };
-use bench::report::{
-    json::{Report, SCHEMA},
-    table,
-};
+use bench::report::model::Report;
 use std::time::Duration;
 
 /// The planned runs of a command line: on this machine, and without baselines.
@@ -79,7 +76,7 @@ impl Batch {
             };
             let (run, error) = measured(&job).await;
             match error {
-                None => eshowln!("{} {}", position(), table::preview(&run)),
+                None => eshowln!("{} {}", position(), run.preview()),
                 Some(error) => eshowln!(
                     "{} error: {}: {}",
                     position(),
@@ -89,12 +86,6 @@ impl Batch {
             }
             runs.push(run);
         }
-        Report {
-            schema: SCHEMA,
-            command: self.command.clone(),
-            environment,
-            runs,
-            searches: Vec::new(),
-        }
+        Report::new(self.command.clone(), environment, runs)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::nodes::Nodes;
 use crate::{node::Inspection, proc::Usage};
-use bench::report::json::{PerOperation, Stages};
+use bench::report::model::{PerOperation, Stages};
 use consensus_core::NodeId;
 use std::collections::BTreeMap;
 
@@ -99,12 +99,12 @@ impl Costs {
             true => f64::NAN,
             false => cpu.as_secs_f64() * 1e6 / operations as f64,
         };
-        PerOperation {
-            messages: each("messages"),
-            bytes: each("bytes"),
-            syncs: each("syncs"),
-            cpu_us,
-        }
+        let mut costs = PerOperation::UNKNOWN;
+        costs.messages = each("messages");
+        costs.bytes = each("bytes");
+        costs.syncs = each("syncs");
+        costs.cpu_us = cpu_us;
+        costs
     }
 
     /// Mean time per operation in each stage since `older`, on the node that served the most.

@@ -9,7 +9,7 @@ use bench::{
     algorithms as placed,
     baseline::Baseline,
     recorder::Counts,
-    report::{environment::cores, json},
+    report::{environment::cores, model},
     verdict::{Evidence, judge, missed_rate, nothing_done, overloaded},
 };
 use consensus_core::Contract;
@@ -23,9 +23,9 @@ pub(super) struct Observations {
     /// Faults that were configured and never took effect.
     pub(super) missed: Vec<String>,
     /// Result of the history's checker.
-    pub(super) check: Option<json::CheckReport>,
+    pub(super) check: Option<model::CheckReport>,
     /// Faults that were injected.
-    pub(super) faults: Vec<json::FaultReport>,
+    pub(super) faults: Vec<model::FaultReport>,
     /// Election rounds while measuring, in a run without faults; none where they are unknown.
     pub(super) elections: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
@@ -84,7 +84,7 @@ pub(super) fn figures(
     seen: Observations,
     before: &Costs,
     after: &Costs,
-) -> json::Run {
+) -> model::Run {
     let measured = records.recorder().measured();
     let seconds = plan.window.measured.as_secs_f64();
     let mut evidence = Evidence::of(&measured, plan.clients, plan.rate);
@@ -116,17 +116,7 @@ pub(super) fn figures(
     for reason in seen.unmeasured(plan, records, &counts, livelock.is_some()) {
         verdict.refuse(reason);
     }
-    let mut details = settings(plan);
-    details.retries = contention.retries_per_operation();
-    details.longest_stall_ms = Some(contention.longest_stall.as_millis() as f64);
-    // In an open loop the scheduler, not the cluster, decides which client gets an operation.
-    let fairness = records.breakdown().fairness(plan.clients);
-    details.fairness = fairness.filter(|_| plan.rate.is_none());
-    details.livelocked = livelock.is_some();
-    records.breakdown().fill(&mut details.sites);
-    if seen.misplaced.is_none() {
-        add_predictions(plan, &mut details.sites);
-    }
+    let livelocked = livelock.is_some();
     verdict.reasons.extend(livelock);
     if let Some(timeout) = plan
         .election_timeout
@@ -147,7 +137,7 @@ pub(super) fn figures(
         ),
         None => {}
     }
-    verdict.reasons.extend(seen.misplaced);
+    verdict.reasons.extend(seen.misplaced.clone());
     let timed_out = Counts {
         failed: 0,
         ..counts
@@ -178,59 +168,38 @@ pub(super) fn figures(
             "delayed: operations wait {delay:?} to be batched with those of other clients"
         ));
     }
-    let mut run = json::Run {
-        operations: measured.counts.done,
-        failed: measured.counts.failed,
-        aborted: measured.counts.aborted,
-        timeouts: measured.counts.timeouts,
-        throughput_ops: measured.throughput_ops,
-        latency_us: measured.latency,
-        service_us: measured.service,
-        reads_us: measured.reads,
-        writes_us: measured.writes,
-        stages_us: after.stages(before),
-        histogram: measured.histogram,
-        per_operation: after.per_operation(before, ended),
-        // Zero means unknown: the process that did not report may have been the largest.
-        rss_bytes_max: match after.missing.memory {
-            true => 0,
-            false => after.usage.rss_bytes_max.unwrap_or(0),
-        },
-        timeline: measured.timeline,
-        faults: planned(plan, seen.faults),
-        check: seen.check,
-        in_flight: measured.in_flight,
-        ..without_figures(plan, seen.contract, verdict)
-    };
+    let mut run = without_figures(plan, seen.contract, verdict);
+    run.set_figures(measured);
+    run.faults = planned(plan, seen.faults);
+    run.check = seen.check;
     if !run.is_safe() {
         verify::withhold(&mut run);
-        run.set_details(&settings(plan));
         return run;
     }
-    if let Some(used) = seen.idle_cores {
-        run.set_idle_cores(used);
+    run.stages_us = after.stages(before);
+    run.per_operation = after.per_operation(before, ended);
+    run.per_operation
+        .set_retries(contention.retries_per_operation());
+    // Zero means unknown: the process that did not report may have been the largest.
+    run.rss_bytes_max = match after.missing.memory {
+        true => 0,
+        false => after.usage.rss_bytes_max.unwrap_or(0),
+    };
+    run.idle_cores = seen.idle_cores.map(|cores| (cores * 1e4).round() / 1e4);
+    run.longest_stall_ms = Some(contention.longest_stall.as_millis() as f64);
+    // In an open loop the scheduler, not the cluster, decides which client gets an operation.
+    let fairness = records.breakdown().fairness(plan.clients);
+    run.fairness = fairness.filter(|_| plan.rate.is_none());
+    run.livelocked = livelocked;
+    records.breakdown().fill(&mut run.sites);
+    if seen.misplaced.is_none() {
+        add_predictions(plan, &mut run.sites);
     }
-    run.set_details(&details);
     run.add_caveats(plan.workload.read_ratio);
     run
 }
 
-/// The details of a run that are known before it starts.
-fn settings(plan: &Plan) -> json::Details {
-    let mut details = json::Details::default();
-    details.options.clone_from(&plan.options);
-    details.regions = plan.links.region_names().to_vec();
-    details.swept.clone_from(&plan.swept);
-    for (index, planned) in plan.sites.iter().enumerate() {
-        let mut site = json::Site::default();
-        site.name.clone_from(&planned.name);
-        site.clients = plan.clients_at(index);
-        details.sites.push(site);
-    }
-    details
-}
-
-fn add_predictions(plan: &Plan, sites: &mut [json::Site]) {
+fn add_predictions(plan: &Plan, sites: &mut [model::Site]) {
     for (site, planned) in sites.iter_mut().zip(&plan.sites) {
         let predicted = predict(plan, planned);
         site.predicted_read_us = predicted.map(|it| it.read.as_micros() as u64);
@@ -247,12 +216,12 @@ fn elects(plan: &Plan, contract: Contract) -> bool {
 
 /// Adds each fault's scheduled time, by which it is matched across runs. The actual time is later
 /// if the fault had to wait for the previous one.
-fn planned(plan: &Plan, mut faults: Vec<json::FaultReport>) -> Vec<json::FaultReport> {
+fn planned(plan: &Plan, mut faults: Vec<model::FaultReport>) -> Vec<model::FaultReport> {
     let planned = plan.faults.reports();
     // In a completed run all faults have begun, and both lists are in command-line order.
     if planned.len() == faults.len() {
         for (fault, planned) in faults.iter_mut().zip(planned) {
-            fault.set_planned_s(planned.at_s);
+            fault.planned_s = Some(planned.at_s);
         }
     }
     faults
@@ -260,67 +229,57 @@ fn planned(plan: &Plan, mut faults: Vec<json::FaultReport>) -> Vec<json::FaultRe
 
 /// The report of an aborted run. Without it the other runs would be ranked as if this one had never
 /// been requested.
-pub(super) fn aborted_run(plan: &Plan, contract: Contract, why: &str) -> json::Run {
-    let verdict = json::Verdict {
+pub(super) fn aborted_run(plan: &Plan, contract: Contract, why: &str) -> model::Run {
+    let verdict = model::Verdict {
         valid: false,
         reasons: vec![format!("broke off: {why}")],
     };
-    let mut run = without_figures(plan, contract, verdict);
-    run.set_details(&settings(plan));
-    run
+    without_figures(plan, contract, verdict)
 }
 
 /// A report with only the settings of a run.
-fn without_figures(plan: &Plan, contract: Contract, verdict: json::Verdict) -> json::Run {
-    json::Run {
-        algorithm: plan.name.clone(),
-        nodes: plan.processes().into(),
-        coordinator: match plan.coordinator {
-            flags::Coordinator::Together => None,
-            elsewhere => Some(placed::Coordinator::from(elsewhere).word().to_owned()),
-        },
-        clients: plan.clients,
-        mode: plan.rate.map_or(json::Loop::Closed, |_| json::Loop::Open),
-        rate: plan.rate,
-        payload: u32::try_from(plan.workload.payload).unwrap_or(u32::MAX),
-        durability: match plan.durability {
-            flags::Durability::Fsync => json::Durability::Fsync,
-            flags::Durability::Memory => json::Durability::Memory,
-        },
-        link: plan.link.clone(),
-        share: None,
-        seed: plan.workload.seed,
-        repetition: plan.repetition,
-        keys: plan.workload.keys,
-        zipf: plan.workload.zipf,
-        // Transfers between nodes read nothing, whatever `--read-ratio` says.
-        read_ratio: match contract {
-            Contract::AtomicCommit if plan.shards.is_none() => 0.0,
-            _ => plan.workload.read_ratio,
-        },
-        warmup_s: plan.window.warmup.as_secs_f64(),
-        placement: plan.split().at(&plan.placement),
-        seconds: plan.window.measured.as_secs_f64(),
-        operations: 0,
-        failed: 0,
-        aborted: 0,
-        timeouts: 0,
-        throughput_ops: f64::NAN,
-        latency_us: json::Latency::default(),
-        service_us: json::Latency::default(),
-        reads_us: None,
-        writes_us: None,
-        stages_us: json::Stages::default(),
-        histogram: String::new(),
-        per_operation: json::PerOperation::default(),
-        rss_bytes_max: 0,
-        timeline: Vec::new(),
-        faults: planned(plan, plan.faults.reports()),
-        check: None,
-        verdict,
-        in_flight: f64::NAN,
-        floor: None,
+fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> model::Run {
+    let mut run = model::Run::default();
+    run.algorithm = plan.name.clone();
+    run.nodes = plan.processes().into();
+    run.coordinator = match plan.coordinator {
+        flags::Coordinator::Together => None,
+        elsewhere => Some(placed::Coordinator::from(elsewhere).word().to_owned()),
+    };
+    run.clients = plan.clients;
+    run.mode = plan.rate.map_or(model::Loop::Closed, |_| model::Loop::Open);
+    run.rate = plan.rate;
+    run.payload = u32::try_from(plan.workload.payload).unwrap_or(u32::MAX);
+    run.durability = match plan.durability {
+        flags::Durability::Fsync => model::Durability::Fsync,
+        flags::Durability::Memory => model::Durability::Memory,
+    };
+    run.link = plan.link.clone();
+    run.seed = plan.workload.seed;
+    run.repetition = plan.repetition;
+    run.keys = plan.workload.keys;
+    run.zipf = plan.workload.zipf;
+    // Transfers between nodes read nothing, whatever `--read-ratio` says.
+    run.read_ratio = match contract {
+        Contract::AtomicCommit if plan.shards.is_none() => 0.0,
+        _ => plan.workload.read_ratio,
+    };
+    run.warmup_s = plan.window.warmup.as_secs_f64();
+    run.placement = plan.placement.clone();
+    run.split = plan.split();
+    run.seconds = plan.window.measured.as_secs_f64();
+    run.faults = planned(plan, plan.faults.reports());
+    run.verdict = verdict;
+    run.options.clone_from(&plan.options);
+    run.regions = plan.links.region_names().to_vec();
+    run.swept.clone_from(&plan.swept);
+    for (index, planned) in plan.sites.iter().enumerate() {
+        let mut site = model::Site::default();
+        site.name.clone_from(&planned.name);
+        site.clients = plan.clients_at(index);
+        run.sites.push(site);
     }
+    run
 }
 
 #[cfg(test)]
@@ -340,7 +299,7 @@ mod tests {
     }
 
     /// A run at 1,000 operations per second, of which one in four completes.
-    fn overloaded_run(plan: &Plan, elections: impl Into<Option<u64>>) -> json::Run {
+    fn overloaded_run(plan: &Plan, elections: impl Into<Option<u64>>) -> model::Run {
         let operations = (0..1_000).map(|ms| match ms % 4 {
             0 => (ms, Outcome::Done, 999),
             _ => (ms, Outcome::Timeout, 1_000),
@@ -353,7 +312,7 @@ mod tests {
     #[test]
     fn closed_loop_reports_the_effect_of_abandoned_operations_on_its_rate() {
         let plan = plan("--warmup 0 --duration 2");
-        let note = |run: json::Run| {
+        let note = |run: model::Run| {
             let mut reasons = run.verdict.reasons.into_iter();
             reasons.find(|reason| reason.starts_with("timed out: 750 operations beside 250 "))
         };
@@ -369,7 +328,7 @@ mod tests {
         plan: &Plan,
         operations: impl Iterator<Item = (u64, Outcome, u64)>,
         elections: impl Into<Option<u64>>,
-    ) -> json::Run {
+    ) -> model::Run {
         let records = RecordShards::new(plan.window, false, 1);
         for (ms, outcome, took) in operations {
             let intended = Duration::from_millis(ms);
@@ -435,14 +394,16 @@ mod tests {
         let run = |outcome| run_of(&plan, (0..100).map(|n| (10 * n, outcome, 10)), 0);
         let livelocked = run(Outcome::Aborted);
         assert!(livelocked.verdict.valid, "{:?}", livelocked.verdict);
-        let details = livelocked.details();
-        assert!(details.livelocked && livelocked.throughput_ops == 0.0);
+        assert!(livelocked.livelocked && livelocked.throughput_ops == 0.0);
         assert_eq!(
-            (details.longest_stall_ms, details.retries),
+            (
+                livelocked.longest_stall_ms,
+                livelocked.per_operation.retries
+            ),
             (Some(1_000.0), None)
         );
         let broken = run(Outcome::Failed);
-        assert!(!broken.verdict.valid && !broken.details().livelocked);
+        assert!(!broken.verdict.valid && !broken.livelocked);
     }
 
     #[test]
@@ -461,15 +422,13 @@ mod tests {
         let plan = plan("--fault add:4@2s --fault remove:leader@3s");
         let mut injected = plan.faults.reports();
         injected[1].at_s = 3.7;
-        let moments = |faults: Vec<json::FaultReport>| -> Vec<_> {
+        let moments = |faults: Vec<model::FaultReport>| -> Vec<_> {
             let faults = planned(&plan, faults).into_iter();
-            faults
-                .map(|fault| (fault.at_s, fault.planned_s()))
-                .collect()
+            faults.map(|fault| (fault.at_s, fault.planned_s)).collect()
         };
         assert_eq!(moments(injected), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
         let broken = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
-        assert_eq!(broken.faults[1].planned_s(), Some(3.0));
+        assert_eq!(broken.faults[1].planned_s, Some(3.0));
     }
 
     /// `compare` needs the settings to match it with a completed run.

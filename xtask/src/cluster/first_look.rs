@@ -5,10 +5,7 @@ use super::{RunSet, measured};
 use crate::output::eshowln;
 use bench::{
     baseline::Baseline,
-    report::{
-        json::{Report, Run},
-        table,
-    },
+    report::model::{Report, Run},
 };
 use std::{env, path::Path, time::Duration};
 
@@ -48,7 +45,7 @@ pub(super) async fn show(
         }
     }
     if !runs.is_empty() {
-        let first = table::first_look(&report(runs));
+        let first = report(runs).main_table();
         eshowln!(
             "a first look, one second each:\n{first}the full measurement follows, and takes about a minute"
         );

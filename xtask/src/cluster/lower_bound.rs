@@ -7,7 +7,7 @@ use bench::{
     baseline::Baseline,
     report::{
         Split,
-        json::{Durability, Floor, Run},
+        model::{Durability, Floor, Run},
     },
 };
 use consensus_core::storage::wal::{FileSystem as _, LogFile, RealFileSystem};
@@ -57,7 +57,7 @@ pub(crate) fn of(
     sync: Duration,
 ) -> Result<Option<Floor>, String> {
     let replicated = run.coordinator.as_deref() == Some(Coordinator::Replicated.word());
-    if replicated || matches!(run.split(), Split::Shards(_)) {
+    if replicated || matches!(run.split, Split::Shards(_)) {
         // The cost sheet counts plain two-phase commit.
         return Ok(None);
     }
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn floor_is_the_sum_of_the_sequential_costs() {
         let sample = include_str!("../../../bench/testdata/report.json");
-        let report: bench::report::json::Report = serde_json::from_str(sample).expect("a report");
+        let report: bench::report::model::Report = serde_json::from_str(sample).expect("a report");
         let mut run = report.runs[0].clone();
         let writes = run.writes_us.as_mut().expect("it has writes");
         // Most of its operations are reads, which are faster.
@@ -238,15 +238,11 @@ mod tests {
             "its coordinator commits to a log of its own"
         );
         run.coordinator = None;
-        let reads = Run {
-            writes_us: None,
-            ..run.clone()
-        };
+        let mut reads = run.clone();
+        reads.writes_us = None;
         assert_eq!(floor(&reads), None);
-        let large = Run {
-            payload: 65_536,
-            ..run.clone()
-        };
+        let mut large = run.clone();
+        large.payload = 65_536;
         assert_eq!(floor(&large), None, "the echo returns the whole value");
         run.durability = Durability::Memory;
         assert_eq!(floor(&run).expect("it is an algorithm").least_us, 120.0);

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{algorithms::Catalogue, flags::Durability, interrupt, progress::Progress};
 use anyhow::{Context as _, anyhow};
-use bench::{baseline::Baseline, recorder::Kind, report::json};
+use bench::{baseline::Baseline, recorder::Kind, report::model};
 use consensus_core::Contract;
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 use tokio::{
@@ -48,7 +48,7 @@ pub(crate) struct Job<'a> {
 ///
 /// # Errors
 /// If nodes do not start or exit unexpectedly, or a fault cannot be injected.
-pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<json::Run> {
+pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let contract = job.catalogue.contract(&job.plan.name);
     let mut nodes = Nodes::start(job.plan, job.parent, job.hosts).await?;
     // The round-trip times to remote machines are known only now.
@@ -207,7 +207,7 @@ pub(super) fn in_memory(parent: &Path) -> Option<String> {
 /// The clients' records and the result of checking them.
 struct Judged {
     records: ClientRecords,
-    check: Option<json::CheckReport>,
+    check: Option<model::CheckReport>,
     /// A warning that nodes were not compared with each other.
     uncompared: Option<String>,
 }

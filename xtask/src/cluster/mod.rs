@@ -45,8 +45,7 @@ use bench::{
     baseline::Baseline,
     report::{
         environment::UNKNOWN,
-        json::{Environment, Report, Run, SCHEMA},
-        table,
+        model::{Environment, Report, Run},
     },
 };
 pub(crate) use load::remote::command as generate_load;
@@ -234,12 +233,10 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
     };
     // Capture this first: the source tree may change during the runs.
     let environment = environment(busy);
-    let report = |runs, searches| Report {
-        schema: SCHEMA,
-        command: out::command(seed),
-        environment: environment.clone(),
-        runs,
-        searches,
+    let report = |runs, searches| {
+        let mut report = Report::new(out::command(seed), environment.clone(), runs);
+        report.searches = searches;
+        report
     };
     if first_look::is_due(&parent) {
         first_look::show(todo, &parent, |runs| report(runs, Vec::new())).await;
@@ -282,10 +279,10 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
         let complete = ended.len() - usize::from(error.is_some());
         for run in &ended[..complete] {
             if !flags.json {
-                crate::output::eshowln!("{}", table::preview(run));
+                crate::output::eshowln!("{}", run.preview());
             } else if has_failed(run) {
                 // A script that stops on the exit status never shows the JSON.
-                let reasons = run.reasons().cloned().collect::<Vec<_>>().join("; ");
+                let reasons = run.verdict.reasons.join("; ");
                 crate::output::eshowln!("problem: {}: {reasons}", plan.title());
             }
         }
@@ -302,7 +299,7 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
     if flags.json {
         crate::output::show!("{}", report.to_json());
     } else {
-        crate::output::show!("{}", table::render(&report));
+        crate::output::show!("{}", report.to_text());
     }
     written?;
     unfinished.remove();
@@ -313,7 +310,7 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
 /// A run without a completed operation measured nothing, unless a livelock explains it. That is a
 /// failure, not a slow run. So is a check that could not be done.
 pub(crate) fn has_failed(run: &Run) -> bool {
-    let is_empty = run.operations == 0 && !run.details().livelocked;
+    let is_empty = run.operations == 0 && !run.livelocked;
     is_empty || run.check.as_ref().is_some_and(|check| !check.ok)
 }
 

@@ -18,7 +18,7 @@ use crate::{
 use bench::{
     algorithms as placed,
     recorder::Window,
-    report::{Split, environment::cores, json::Setting},
+    report::{Split, environment::cores, model::Setting},
     workload::Workload,
 };
 use consensus_core::{

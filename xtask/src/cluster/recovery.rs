@@ -4,7 +4,7 @@
 
 use super::load::{Away, Outages};
 use crate::node::{GroupInspection, Inspection};
-use bench::report::json::Recovery;
+use bench::report::model::Recovery;
 use consensus_core::{NodeId, sorted::SortedSet};
 use net_quic::Client;
 use std::{

@@ -9,7 +9,7 @@ use super::{
 use crate::exit_status::one_line;
 use bench::{
     recorder::Window,
-    report::json::{Run, Search, SearchStep},
+    report::model::{Run, Search, SearchStep},
 };
 use consensus_core::Contract;
 use std::time::Duration;
@@ -172,10 +172,16 @@ async fn search(
         if let (Some(rate), None) = (rate, share) {
             search.steps.push(judged(&run, rate, search.bound_us));
         }
-        runs.push(Run { share, ..run });
+        runs.push(at_share(run, share));
         searched.error = Some(error);
     }
     searched
+}
+
+/// Marks a run with its percentage of the searched rate.
+fn at_share(mut run: Run, share: Option<u32>) -> Run {
+    run.share = share;
+    run
 }
 
 /// Adds every run and every step as soon as it is measured.
@@ -192,7 +198,7 @@ async fn measure_all(
             ..plan.clone()
         };
         let run = measure(plan).await;
-        let run = run.map(|run| Run { share, ..run });
+        let run = run.map(|run| at_share(run, share));
         run.map_err(|error| AbortedRun {
             rate,
             window,
@@ -246,7 +252,7 @@ async fn measure_all(
             // Replace the run at a lower rate, if there was one.
             runs.truncate(1);
             let share = Some(100);
-            runs.push(Run { share, ..run });
+            runs.push(at_share(run, share));
         }
     }
     if let Some(rate) = search.rate {
@@ -302,7 +308,7 @@ const DECIDING: [&str; 6] = [
 
 /// The main reason why a run is invalid.
 fn deciding(run: &Run) -> String {
-    let reasons = || run.reasons();
+    let reasons = || run.verdict.reasons.iter();
     let find = |why: &&str| reasons().find(|reason| reason.starts_with(*why));
     let why = DECIDING.iter().find_map(find).or_else(|| reasons().next());
     why.map_or_else(|| "invalid".to_owned(), Clone::clone)
@@ -312,7 +318,7 @@ fn deciding(run: &Run) -> String {
 mod tests {
     use super::*;
     use crate::{cluster::plan::plans, flags::ClusterFlags};
-    use bench::report::{json::Report, table};
+    use bench::report::model::Report;
     use std::cell::Cell;
 
     /// A valid run in which every operation succeeded.
@@ -389,12 +395,9 @@ mod tests {
 
     fn shown(searched: Searched) -> String {
         let sample = include_str!("../../../bench/testdata/report.json");
-        let report: Report = serde_json::from_str(sample).expect("a report");
-        table::render(&Report {
-            runs: searched.runs,
-            searches: vec![searched.search],
-            ..report
-        })
+        let mut report: Report = serde_json::from_str(sample).expect("a report");
+        (report.runs, report.searches) = (searched.runs, vec![searched.search]);
+        report.to_text()
     }
 
     /// Simulates a machine that stalls all cores during a disk sync.

@@ -1,7 +1,7 @@
 //! Sweeps: the combinations of the settings for which a command lists several values.
 
 use crate::flags::ClusterFlags;
-use bench::report::json::Setting;
+use bench::report::model::Setting;
 
 /// One combination of settings.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]

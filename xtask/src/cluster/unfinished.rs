@@ -2,7 +2,7 @@
 //! connection or `kill -9`.
 
 use crate::{exit_status::one_line, output::eshowln, quoted::quoted};
-use bench::report::{self, json::Report};
+use bench::report::{self, model::Report};
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -1,7 +1,7 @@
 //! Linearizability and serializability checks of the clients' history.
 
 use super::load::ClientRecords;
-use bench::report::json::{CheckReport, Latency, PerOperation, Run, Stages};
+use bench::report::model::{CheckReport, Latency, PerOperation, Run, Stages};
 use consensus_core::check::{linearizable, serializable};
 
 /// Checks a history of key-value operations. None when none was recorded. `unchecked` says which reads are missing from
@@ -67,7 +67,7 @@ pub(crate) fn withhold(run: &mut Run) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bench::report::json::{Recovery, Report};
+    use bench::report::model::{Recovery, Report};
 
     #[test]
     fn run_that_violated_its_guarantee_publishes_no_figures() {

@@ -7,7 +7,7 @@ use super::{
 use crate::{algorithms::Catalogue, cluster, exit_status::DONE, interrupt};
 use anyhow::{Context as _, bail};
 use bench::{
-    report::json::{Environment, Report, Run, SCHEMA, Verdict},
+    report::model::{Environment, Report, Run, Verdict},
     statistics::median,
 };
 use std::{path::Path, process::Command, time::Duration};
@@ -108,7 +108,7 @@ pub(super) fn show(
         Ok(DONE)
     });
     if !rows.is_empty() {
-        let profile = environment.build().1.unwrap_or("unknown");
+        let profile = environment.profile.as_deref().unwrap_or("unknown");
         crate::output::show!("{}", table(&names, &rows, profile));
     }
     if let Some(directory) = directory.filter(|_| !runs.is_empty()) {
@@ -119,13 +119,7 @@ pub(super) fn show(
 }
 
 pub(super) fn report(environment: Environment, runs: Vec<Run>) -> Report {
-    Report {
-        schema: SCHEMA,
-        command: cluster::command_line(),
-        environment,
-        runs,
-        searches: Vec::new(),
-    }
+    Report::new(cluster::command_line(), environment, runs)
 }
 
 fn names() -> anyhow::Result<Vec<String>> {
@@ -204,6 +198,7 @@ async fn theirs(program: &Path, name: &str, load: Load) -> anyhow::Result<Run> {
     });
     let mut run = measured.await??;
     run.verdict.reasons.extend(cluster::warnings());
+    run.system = Some(name.to_owned());
     let begins = Verdict::ANOTHER_SYSTEM;
     run.verdict.reasons.push(format!(
         "{begins}{name}, as its makers deliver it; ours uses TLS, and fewer connections"

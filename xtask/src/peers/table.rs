@@ -2,7 +2,7 @@
 
 use super::real::Load;
 use bench::{
-    report::json::{PerOperation, Run},
+    report::model::{PerOperation, Run},
     statistics::median,
 };
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
@@ -166,10 +166,7 @@ mod tests {
         super::real::{BUSY, LOADS, report},
         *,
     };
-    use bench::report::{
-        json::{Environment, Report},
-        table::render,
-    };
+    use bench::report::model::{Environment, Report};
     use serde_json::Value;
     use std::path::Path;
 
@@ -233,7 +230,7 @@ mod tests {
         (raft.algorithm, raft.throughput_ops) = ("raft".to_owned(), 9_000.0);
         raft.per_operation.messages = 4.25;
         let report = report(Environment::here(Path::new("/"), BUSY), vec![etcd, raft]);
-        let text = render(&report);
+        let text = report.to_text();
         for (name, rank) in [(" etcd ", "#2"), (" raft ", "#1")] {
             let mut rows = text.lines().filter(|line| line.starts_with('│'));
             let row = rows.find(|line| line.contains(name));

@@ -12,7 +12,7 @@ use crate::{
 };
 use bench::report::{
     self,
-    study::{self, Section},
+    study::{Experiment, Study},
 };
 use questions::{QUESTIONS, Question};
 use std::{path::Path, time::Instant};
@@ -72,7 +72,7 @@ async fn run(
             format!("[{finished}/{total}, {}:{:02}]", elapsed / 60, elapsed % 60)
         };
         let report = batch.run(position).await;
-        sections.push(Section::new(
+        sections.push(Experiment::new(
             question.name,
             question.title,
             question.text,
@@ -86,8 +86,8 @@ async fn run(
     }
     // Shown even if the disk is full: then nothing else is left of the measurement.
     match json {
-        true => show!("{}", study::to_json(command, &sections)),
-        false => show!("{}", study::render(&sections)),
+        true => show!("{}", Study::new(command, &sections).to_json()),
+        false => show!("{}", Study::new(command, &sections).to_text()),
     }
     written?;
     eshowln!("study: {}", directory.join(PAGE).display());
@@ -100,14 +100,20 @@ async fn run(
 }
 
 /// Writes the report of the newest section, and the page and the JSON of all sections.
-fn write(command: &str, sections: &[Section], directory: &Path) -> anyhow::Result<()> {
+fn write(command: &str, sections: &[Experiment], directory: &Path) -> anyhow::Result<()> {
     if let Some(newest) = sections.last() {
         let directory = directory.join(&newest.name);
         newest.report.write(&directory)?;
         newest.report.write_drawings(&directory)?;
     }
-    report::write(&directory.join(JSON), &study::to_json(command, sections))?;
-    report::write(&directory.join(PAGE), &study::page(command, sections))?;
+    report::write(
+        &directory.join(JSON),
+        &Study::new(command, sections).to_json(),
+    )?;
+    report::write(
+        &directory.join(PAGE),
+        &Study::new(command, sections).to_html(),
+    )?;
     Ok(())
 }
 

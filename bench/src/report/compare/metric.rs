@@ -4,8 +4,8 @@ use super::{CONFIDENCE, Group, SEED, Side};
 use crate::{
     report::{
         group::{TAIL_SCATTER, THROUGHPUT_SCATTER},
-        json::{FaultReport, Latency, Run, TimelinePoint},
         missing::figure,
+        model::{FaultReport, Latency, Run, TimelinePoint},
     },
     statistics::{self, Estimate},
 };
@@ -133,7 +133,7 @@ pub(super) const METRICS: [Metric; 10] = [
     Metric {
         least: 1.0,
         ..Metric::new("idle CPU", 2.0, |run| {
-            run.idle_cores().map_or(f64::NAN, |cores| cores * 100.0)
+            run.idle_cores.map_or(f64::NAN, |cores| cores * 100.0)
         })
     },
     // An election waits for a random time, and may be repeated.

@@ -4,7 +4,7 @@ use super::{CONFIDENCE, Call, Comparison, Difference, REPETITIONS, SEED, Side};
 use crate::{
     report::{
         group::{THROUGHPUT_SCATTER, is_same},
-        json::{Report, Run},
+        model::{Report, Run},
         number::{grouped, micros},
         search::{Found, found},
         table::place_of,

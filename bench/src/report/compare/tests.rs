@@ -1,5 +1,5 @@
 use super::*;
-use crate::report::json::{
+use crate::report::model::{
     CheckReport, FaultReport, Latency, Loop, Search, SearchStep, TimelinePoint,
 };
 use rand_distr::{Distribution, LogNormal};
@@ -50,7 +50,7 @@ fn tries(repetitions: u32, slower: f64, noise: f64) -> (usize, usize) {
         .map(|seed| {
             let first = report(repetitions, 1.0, noise, 2 * seed);
             let second = report(repetitions, slower, noise, 2 * seed + 1);
-            Comparison::new(&first, &second)
+            Comparison::between(&first, &second)
         })
         .collect();
     let failed = compared.iter().filter(|c| c.worse_by(0.05).count() > 0);
@@ -83,7 +83,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
         }
         report
     };
-    let comparison = Comparison::new(&with([100.0, 101.0]), &with([110.0, 111.0]));
+    let comparison = Comparison::between(&with([100.0, 101.0]), &with([110.0, 111.0]));
     let mut differences = comparison.differences.iter();
     let cpu = differences.find(|difference| difference.metric == "CPU/op");
     let cpu = cpu.expect("both have measured it");
@@ -94,7 +94,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
 #[test]
 fn ten_percent_faster_is_better_and_passes() {
     let (first, second) = (report(7, 1.1, 0.02, 1), report(7, 1.0, 0.02, 2));
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     assert_eq!(comparison.worse_by(0.0).count(), 0);
     let better = comparison.differences.iter();
     assert!(better.filter(|d| d.call == Call::Better).count() >= 3);
@@ -114,11 +114,11 @@ fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
             }
         }
         let [first, second] = &reports;
-        let comparison = Comparison::new(first, second);
+        let comparison = Comparison::between(first, second);
         assert_eq!(comparison.worse_by(0.05).count(), 0);
         let text = comparison.render();
         assert!(text.contains("baselines differ too (echo)"), "{text}");
-        let text = Comparison::new(first, first).render();
+        let text = Comparison::between(first, first).render();
         assert!(!text.contains("baselines differ"), "{text}");
     }
 }
@@ -133,11 +133,11 @@ fn another_system_that_is_slower_or_invalid_fails_nothing() {
         }
         report
     });
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     assert!(!comparison.is_empty());
     assert_eq!(comparison.worse_by(0.05).count(), 0);
     second.runs[0].verdict.valid = false;
-    assert!(Comparison::spoilt(&first, &second).is_empty());
+    assert!(Comparison::invalidated(&first, &second).is_empty());
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
         run.latency_us = Latency::default();
         run.per_operation.cpu_us = f64::NAN;
     }
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     for metric in ["p50", "p99", "CPU/op"] {
         let named = format!("{metric}: not measured in the second");
         let mut left_out = comparison.left_out.iter();
@@ -160,17 +160,17 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
 #[test]
 fn newly_invalid_run_fails_the_comparison() {
     let (mut first, mut second) = (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
-    assert!(Comparison::spoilt(&first, &second).is_empty());
+    assert!(Comparison::invalidated(&first, &second).is_empty());
     second.runs[0].verdict.valid = false;
-    assert_eq!(Comparison::spoilt(&first, &second).len(), 1);
+    assert_eq!(Comparison::invalidated(&first, &second).len(), 1);
     assert!(
-        Comparison::spoilt(&second, &first).is_empty(),
+        Comparison::invalidated(&second, &first).is_empty(),
         "it was before"
     );
     for report in [&mut first, &mut second] {
         report.runs[0].algorithm = "echo".into();
     }
-    let spoilt = Comparison::spoilt(&first, &second);
+    let spoilt = Comparison::invalidated(&first, &second);
     assert!(spoilt.is_empty(), "the machine is not what is compared");
 }
 
@@ -182,21 +182,21 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     let run = &mut broken.runs[0];
     run.verdict.valid = false;
     run.verdict.reasons = vec!["starved: free clients".into()];
-    assert!(Comparison::spoilt(&invalid, &broken).is_empty());
+    assert!(Comparison::invalidated(&invalid, &broken).is_empty());
     broken.runs[0].check = Some(CheckReport {
         kind: "linearizable".into(),
         operations: 9,
         ok: false,
         detail: "a stale read".into(),
     });
-    let said = Comparison::spoilt(&invalid, &broken);
+    let said = Comparison::invalidated(&invalid, &broken);
     assert_eq!(said.len(), 1);
     assert!(
         said[0].ends_with(": not linearizable: a stale read"),
         "{said:?}"
     );
     assert!(
-        Comparison::spoilt(&broken, &broken).is_empty(),
+        Comparison::invalidated(&broken, &broken).is_empty(),
         "it was before"
     );
     let mut unchecked = broken.clone();
@@ -205,7 +205,7 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     if let Some(check) = &mut run.check {
         check.detail = "unchecked: node 2 is silent".into();
     }
-    let said = Comparison::spoilt(&report(1, 1.0, 0.02, 1), &unchecked);
+    let said = Comparison::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
     assert!(
         said[0].ends_with(": unchecked: node 2 is silent"),
         "{said:?}"
@@ -218,12 +218,12 @@ fn one_sided_and_invalid_results_are_listed_but_not_compared() {
     let first = report(7, 1.0, 0.02, 1);
     let mut second = report(7, 1.0, 0.02, 2);
     second.runs.iter_mut().for_each(|run| run.payload += 1);
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     assert!(comparison.differences.is_empty());
     assert_eq!(comparison.left_out.len(), 2);
     let mut invalid = report(7, 1.0, 0.02, 2);
     invalid.runs[3].verdict.valid = false;
-    let comparison = Comparison::new(&first, &invalid);
+    let comparison = Comparison::between(&first, &invalid);
     assert!(comparison.differences.is_empty());
     assert!(comparison.render().contains("invalid"));
 }
@@ -238,7 +238,7 @@ fn a_stall_is_worse_although_most_seconds_are_as_before() {
     for point in &mut run.timeline[10..18] {
         (point.operations, point.p50, point.p99, point.max) = (0, 0, 0, 0);
     }
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     let worse: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
     assert_eq!(worse, ["operations/s", "p99"]);
     let text = comparison.render();
@@ -262,7 +262,7 @@ fn a_stall_of_two_seconds_in_eight_is_worse() {
         point.operations *= u64::from(second == 2);
         point.p99 *= 5;
     }
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     let worse: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
     assert_eq!(worse, ["operations/s", "p99"]);
 }
@@ -283,7 +283,7 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
         report
     };
     let (first, second) = (with([100_000, 101_000]), with([94_000, 95_000]));
-    let comparison = Comparison::new(&first, &second);
+    let comparison = Comparison::between(&first, &second);
     let calls: Vec<_> = comparison.differences.iter().map(|d| d.call).collect();
     assert!(!calls.is_empty() && calls.iter().all(|call| *call == Call::Open));
 }
@@ -300,13 +300,12 @@ fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call
                 node: Some(1),
                 at_s: 3.0,
                 outage_ms: *outage_ms,
-                recovery: None,
-                detail: None,
+                ..FaultReport::default()
             }];
         }
         report
     };
-    let comparison = Comparison::new(&with(before), &with(after));
+    let comparison = Comparison::between(&with(before), &with(after));
     let mut differences = comparison.differences.into_iter();
     let outage = differences.find(|difference| difference.metric == "outage");
     outage.map(|outage| outage.call)
@@ -382,7 +381,7 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
 fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     let spoilt = |before, after, why| {
         let (before, after) = (searched(&[before], SLOW), searched(&[after], why));
-        Comparison::spoilt(&before, &after)
+        Comparison::invalidated(&before, &after)
     };
     let said = spoilt(Some(5_000.0), None, SLOW);
     assert_eq!(said.len(), 1);
@@ -396,13 +395,13 @@ fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     assert!(spoilt(None, None, SLOW).is_empty(), "it was so before");
     let (before, mut after) = (searched(&[Some(5_000.0)], SLOW), searched(&[None], SLOW));
     after.runs[0].nodes += 2;
-    let spoilt = Comparison::spoilt(&before, &after);
+    let spoilt = Comparison::invalidated(&before, &after);
     assert!(spoilt.is_empty(), "more nodes hold less");
 }
 
 /// The verdicts on the searched rate, and on the other metrics.
 fn calls_of_searches(first: &Report, second: &Report) -> (Vec<Call>, usize) {
-    let comparison = Comparison::new(first, second);
+    let comparison = Comparison::between(first, second);
     let (rates, others): (Vec<_>, Vec<_>) = comparison
         .differences
         .iter()
@@ -434,7 +433,7 @@ fn rate_limited_by_the_clients_is_not_a_regression() {
         searched(&[Some(3_000.0)], STARVED),
     );
     assert_eq!(calls_of_searches(&fast, &starved).0, []);
-    let text = Comparison::new(&fast, &starved).render();
+    let text = Comparison::between(&fast, &starved).render();
     assert!(
         text.contains("5 000 in the first, at least 3 000 in the second"),
         "{text}"

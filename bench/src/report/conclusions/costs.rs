@@ -3,8 +3,8 @@
 use crate::report::{
     caveats::MANY_ABORTS,
     group::{Group, THROUGHPUT_SCATTER},
-    json::{Environment, PerOperation, Run, Stages},
     missing::figure,
+    model::{Environment, PerOperation, Run, Stages},
     number::{decimals, listed, micros, percent},
 };
 
@@ -48,7 +48,7 @@ impl Pair<'_> {
         if self.behind.livelocks() > 0 && self.behind.goodput() == 0.0 {
             return Some("retries without ever completing an operation".to_owned());
         }
-        let retries = self.higher(|group| group.detail(|details| details.retries));
+        let retries = self.higher(|group| group.detail(|run| run.per_operation.retries));
         if let Some((more, less)) = retries.filter(|(more, less)| more - less >= MANY_RETRIES) {
             let (more, less) = (decimals(more, 1), decimals(less, 1));
             return Some(format!("retries {more} times per operation against {less}"));

@@ -3,7 +3,7 @@
 use super::costs;
 use crate::report::{
     group::{Group, REPETITIONS, THROUGHPUT_SCATTER},
-    json::Environment,
+    model::Environment,
     number::{factor, listed, micros, percent, rate},
     search::Found,
 };

@@ -4,10 +4,9 @@ use crate::report::{
     Figure,
     chart::Style,
     compare::Comparison,
-    csv, html,
-    json::{Details, Latency, Report, Run, Setting, Site},
-    study::{self, Section},
-    table,
+    csv,
+    model::{Latency, Report, Run, Setting, Site},
+    study::{Experiment, Study},
 };
 
 fn report(runs: impl IntoIterator<Item = Run>) -> Report {
@@ -38,10 +37,8 @@ fn run(algorithm: &str, throughput_ops: f64) -> Run {
     }
 }
 
-fn with(mut run: Run, change: impl FnOnce(&mut Details)) -> Run {
-    let mut details = run.details();
-    change(&mut details);
-    run.set_details(&details);
+fn with(mut run: Run, change: impl FnOnce(&mut Run)) -> Run {
+    change(&mut run);
     run
 }
 
@@ -54,7 +51,7 @@ fn assert_concludes(report: &Report, phrases: &[&str]) {
 }
 
 fn row(report: &Report, algorithm: &str) -> String {
-    let (text, start) = (table::render(report), format!("│ {algorithm} "));
+    let (text, start) = (report.to_text(), format!("│ {algorithm} "));
     let row = text.lines().find(|line| line.starts_with(&start));
     row.unwrap_or_else(|| panic!("{text}")).to_owned()
 }
@@ -69,13 +66,13 @@ fn every_output_opens_with_the_leader_its_margin_and_the_cause() {
                     The likely cause: paxos \
                     uses 220 µs of CPU time against 55 µs, with 10.00 messages against 4.25 per operation.";
     assert_eq!(report.conclusions(), [expected]);
-    let text = table::render(&report);
+    let text = report.to_text();
     assert!(text.starts_with("- raft (20 000 operations/s"), "{text}");
     assert!(
         text.find("│ raft ") < text.find("│ paxos "),
         "rows are sorted"
     );
-    let page = html::page(&report);
+    let page = report.to_html();
     assert!(page.find(expected).unwrap() < page.find("<table").unwrap());
     let json = report.to_json();
     assert!(json.starts_with(&format!("{{\n  \"conclusions\": [\n    \"{expected}\"")));
@@ -128,15 +125,17 @@ fn the_latency_of_the_few_transactions_that_committed_is_marked() {
     twophase.add_caveats(0.0);
     assert!(
         twophase
-            .reasons()
+            .verdict
+            .reasons
+            .iter()
             .any(|reason| reason.starts_with("aborts: "))
     );
-    assert!(table::preview(&twophase).ends_with("(99 % aborted)"));
+    assert!(twophase.preview().ends_with("(99 % aborted)"));
     let report = report([twophase, run("paxos", 1_000.0)]);
     assert_concludes(&report, &["twophase aborted 99 % of its transactions"]);
     assert!(row(&report, "twophase").contains("5.00 ms*"));
     assert!(!row(&report, "paxos").contains('*'));
-    assert!(html::page(&report).contains("5.00 ms*"));
+    assert!(report.to_html().contains("5.00 ms*"));
 }
 
 #[test]
@@ -171,7 +170,11 @@ fn reads_and_writes_have_separate_latencies() {
     let report = report([mixed("paxos", 900), mixed("raft", 40)]);
     assert_concludes(&report, &["Median read latency: raft 40 µs, paxos 900 µs."]);
     assert!(row(&report, "raft").contains(" 40 µs "));
-    assert!(html::page(&report).contains("\"read p50\"><span class=\"whole\">40 µs"));
+    assert!(
+        report
+            .to_html()
+            .contains("\"read p50\"><span class=\"whole\">40 µs")
+    );
 }
 
 #[test]
@@ -220,10 +223,10 @@ fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
         };
         report([raft, run("echo", echo)])
     };
-    let comparison = Comparison::new(&sized(3, 50_000.0), &sized(5, 90_000.0));
+    let comparison = Comparison::between(&sized(3, 50_000.0), &sized(5, 90_000.0));
     assert!(comparison.is_empty());
     assert!(!comparison.render().contains("better"));
-    let same_size = Comparison::new(&sized(3, 50_000.0), &sized(3, 90_000.0));
+    let same_size = Comparison::between(&sized(3, 50_000.0), &sized(3, 90_000.0));
     assert!(same_size.render().contains("baselines differ too"));
 }
 
@@ -234,17 +237,17 @@ fn duel() -> Report {
             clients: 2 * proposers,
             ..run(algorithm, ops)
         };
-        with(run, |details| {
+        with(run, |run| {
             if algorithm == "paxos" {
-                details.options.insert("backoff".into(), "none".into());
+                run.options.insert("backoff".into(), "none".into());
             }
             let site = |node| Site {
                 name: format!("node {node}"),
                 ..Site::default()
             };
-            details.sites = (1..=proposers).map(site).collect();
-            details.swept = vec![Setting::Proposers];
-            (details.retries, details.livelocked) = (retries, ops == 0.0);
+            run.sites = (1..=proposers).map(site).collect();
+            run.swept = vec![Setting::Proposers];
+            (run.per_operation.retries, run.livelocked) = (retries, ops == 0.0);
         })
     };
     report([
@@ -268,7 +271,7 @@ fn a_sweep_has_a_trend_and_a_chart_along_its_setting() {
             "Livelock: paxos:backoff=none (3 proposers, 6 clients)",
         ],
     );
-    assert!(table::render(&report).contains("no progress, livelock"));
+    assert!(report.to_text().contains("no progress, livelock"));
     let svg = report
         .sweep_svg(&[Figure::Goodput, Figure::Retries])
         .unwrap();
@@ -295,7 +298,7 @@ fn no_algorithm_leads_without_progress_and_little_progress_is_not_zero() {
         stuck.conclusions(),
         ["twophase and threephase completed no operation."]
     );
-    assert!(!table::render(&stuck).contains('#'));
+    assert!(!stuck.to_text().contains('#'));
     assert!(row(&report([run("paxos", 0.33)]), "paxos").contains(" 0.3 "));
 }
 
@@ -304,7 +307,7 @@ fn an_algorithm_has_the_same_colour_in_every_report() {
     let colour = Style::of("paxos").colour();
     assert_ne!(colour, Style::of("raft").colour());
     for names in [&["paxos"][..], &["raft", "twophase", "paxos"]] {
-        let page = html::page(&report(names.iter().map(|name| run(name, 1_000.0))));
+        let page = report(names.iter().map(|name| run(name, 1_000.0))).to_html();
         assert!(page.contains(&format!("{colour}\"></i>paxos, 3 × fsync")));
     }
 }
@@ -321,9 +324,9 @@ fn region_names_are_in_every_output_and_stay_text() {
         predicted_write_us: Some(p50 - 1_500),
         ..Site::default()
     };
-    let report = report([with(run("raft", 100.0), |details| {
-        details.regions = names.map(String::from).into();
-        details.sites = names.into_iter().zip([70_000, 250_000]).map(site).collect();
+    let report = report([with(run("raft", 100.0), |run| {
+        run.regions = names.map(String::from).into();
+        run.sites = names.into_iter().zip([70_000, 250_000]).map(site).collect();
     })]);
     assert_concludes(
         &report,
@@ -332,7 +335,7 @@ fn region_names_are_in_every_output_and_stay_text() {
             "within 1.50 ms",
         ],
     );
-    let text = table::render(&report);
+    let text = report.to_text();
     assert!(
         text.contains("regions: node 1 in =1+1, node 2 in <b>são"),
         "{text}"
@@ -341,7 +344,7 @@ fn region_names_are_in_every_output_and_stay_text() {
         text.contains("68.50 ms") && !text.contains('\u{1b}'),
         "{text}"
     );
-    let page = html::page(&report);
+    let page = report.to_html();
     assert!(page.contains("Clients in &lt;b&gt;são") && !page.contains("<b>são"));
     assert!(csv::runs(&report).contains(",\"'=1+1; <b>são, \"\"paulo\"\""));
     assert!(
@@ -354,22 +357,23 @@ fn region_names_are_in_every_output_and_stay_text() {
 #[test]
 fn a_study_has_the_conclusions_of_each_section_and_explains_a_term_once() {
     let sections = [
-        Section::new("contention", "Contention", "Who <wins>?", duel()),
-        Section::new(
+        Experiment::new("contention", "Contention", "Who <wins>?", duel()),
+        Experiment::new(
             "latency",
             "Latency",
             "How fast?",
             report([run("raft", 9.0)]),
         ),
     ];
-    let page = study::page("cargo xtask study", &sections);
+    let study = Study::new("cargo xtask study", &sections);
+    let page = study.to_html();
     assert!(page.contains("href=\"#latency\"") && page.contains("Who &lt;wins&gt;?"));
     assert_eq!(page.matches("class=\"conclusions\"").count(), 2);
     assert_eq!(page.matches("<dt>closed</dt>").count(), 1);
-    let json: serde_json::Value = serde_json::from_str(&study::to_json("", &sections)).unwrap();
+    let json: serde_json::Value = serde_json::from_str(&study.to_json()).unwrap();
     let conclusion = &sections[1].report.conclusions()[0];
     assert_eq!(json["studies"][1]["conclusions"][0], **conclusion);
     let all = json["conclusions"].as_array().unwrap();
     assert_eq!(*all.last().unwrap(), format!("Latency: {conclusion}"));
-    assert!(study::render(&sections).contains("\n== Latency ==\nHow fast?\n"));
+    assert!(study.to_text().contains("\n== Latency ==\nHow fast?\n"));
 }

@@ -2,7 +2,7 @@
 
 use super::{CONFIDENCE, Group, INTERVAL_RUNS};
 use crate::{
-    report::json::{Loop, Run},
+    report::model::{Loop, Run},
     statistics,
 };
 use std::cmp::Ordering;

@@ -1,5 +1,4 @@
 use super::*;
-use crate::report::{html, table};
 
 fn sample() -> Report {
     serde_json::from_str(include_str!("../../../testdata/report.json")).unwrap()
@@ -48,12 +47,12 @@ fn failures_in_few_repetitions_are_shown() {
         report_of(runs)
     };
     let few = with([0, 0, 0, 64, 512]);
-    for text in [table::render(&few), html::page(&few)] {
+    for text in [few.to_text(), few.to_html()] {
         assert!(text.contains("up to 512"), "{text}");
     }
-    assert!(table::render(&few).contains("up to 512 timed out"));
-    assert!(table::render(&with([0, 0, 7, 64, 512])).contains(" 7 timed out"));
-    assert!(!table::render(&with([0; 5])).contains("timed out"));
+    assert!(few.to_text().contains("up to 512 timed out"));
+    assert!(with([0, 0, 7, 64, 512]).to_text().contains(" 7 timed out"));
+    assert!(!with([0; 5]).to_text().contains("timed out"));
 }
 
 /// A group of runs with these throughputs.
@@ -102,12 +101,12 @@ fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
     let (range, interval) = ("the range of the runs", "the 95 % interval of the median");
     for (runs, kind, other) in [(3, range, interval), (7, interval, range)] {
         let report = report_of(repeated("raft", &ops[..runs]));
-        for text in [table::render(&report), html::page(&report)] {
+        for text in [report.to_text(), report.to_html()] {
             assert!(text.contains(&format!("], {runs} runs")), "{text}");
             assert!(text.contains(kind) && !text.contains(other), "{text}");
         }
     }
-    let single = table::render(&report_of(repeated("raft", &ops[..1])));
+    let single = report_of(repeated("raft", &ops[..1])).to_text();
     assert!(!single.contains("in brackets"), "{single}");
 }
 
@@ -153,10 +152,10 @@ fn loads_with_different_read_ratios_are_distinct() {
         ..run()
     };
     let mixed = report_of([with("raft", 0.29), with("twophase", 0.0)].into_iter());
-    let text = table::render(&mixed);
+    let text = mixed.to_text();
     assert!(text.contains("B, 29 % reads"), "{text}");
-    assert!(!html::page(&mixed).contains("All under the same load"));
+    assert!(!mixed.to_html().contains("All under the same load"));
     let same = report_of([with("raft", 0.9), with("paxos", 0.9)].into_iter());
-    let page = html::page(&same);
+    let page = same.to_html();
     assert!(page.contains("All under the same load") && page.contains("90 % reads"));
 }

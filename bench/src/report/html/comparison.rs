@@ -4,7 +4,7 @@ use super::grid::{Grid, bar, named, text};
 use crate::report::{
     conditions,
     group::{Family, Group, brackets, cohorts, sorted},
-    json::Run,
+    model::Run,
     number::{decimals, micros},
     sites, summary,
     table::{load, place, place_of, setting},
@@ -45,13 +45,13 @@ const COLUMNS: [Column; 14] = [
     }),
     ("max", ALWAYS, |g| micros(g.response(|l| l.max))),
     ("retries/op", IS_CONTENDED, |g| {
-        decimals(g.detail(|d| d.retries), 2)
+        decimals(g.detail(|run| run.per_operation.retries), 2)
     }),
     ("longest stall", IS_CONTENDED, |g| {
-        micros(g.detail(|d| d.longest_stall_ms) * 1e3)
+        micros(g.detail(|run| run.longest_stall_ms) * 1e3)
     }),
     ("fairness", IS_CONTENDED, |g| {
-        decimals(g.detail(|d| d.fairness), 2)
+        decimals(g.detail(|run| run.fairness), 2)
     }),
     ("failed", ALWAYS, |g| g.count(|run| run.failed).to_string()),
     ("aborted", ALWAYS, |g| {

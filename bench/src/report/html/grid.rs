@@ -1,6 +1,6 @@
 //! Tables whose cells carry their column's name, so that a phone can show each row as a card.
 
-use crate::report::{chart::Style, json::Run};
+use crate::report::{chart::Style, model::Run};
 use maud::{Markup, html};
 
 /// A table with more columns than this gets a smaller font.

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::report::{
     group::{Group, sorted},
-    json::{Latency, Stages},
     missing::figure,
+    model::{Latency, Stages},
     number::{decimals, grouped, micros},
     search::Found,
     summary,
@@ -146,7 +146,7 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
                 summary::describe_fault(fault),
                 run.repetition.to_string(),
                 summary::outage(run, fault, outage),
-                ms(measured.and_then(|fault| fault.served_ms())),
+                ms(measured.and_then(|fault| fault.served_ms)),
             ];
             let phases = measured
                 .and_then(summary::recovery)

@@ -2,7 +2,7 @@
 
 use crate::report::{
     group::Group,
-    json::{Durability, Loop},
+    model::{Durability, Loop},
 };
 use maud::{Markup, html};
 
@@ -74,9 +74,10 @@ const TERMS: [Term; 19] = [
     (
         "proposers",
         |group| {
-            group.details[0]
+            group
+                .first()
                 .swept
-                .contains(&crate::report::json::Setting::Proposers)
+                .contains(&crate::report::model::Setting::Proposers)
         },
         "The number of nodes that have clients. In Paxos each of them proposes by itself.",
     ),

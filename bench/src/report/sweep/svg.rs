@@ -6,7 +6,7 @@ use crate::{
     report::{
         chart::{SIZE, Style, alone},
         conditions::phrase,
-        json::Setting,
+        model::Setting,
         number::grouped,
     },
     statistics::median,
@@ -34,8 +34,7 @@ struct Point {
 fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> {
     let point = |(position, value): (usize, &f64)| {
         let group = series.at(*value).filter(|group| group.is_valid())?;
-        let runs = group.runs.iter().zip(&group.details);
-        let samples = runs.map(|(run, details)| figure.of(run, details));
+        let samples = group.runs.iter().map(|run| figure.of(run));
         let mut samples: Vec<_> = samples.filter(|sample| sample.is_finite()).collect();
         samples.sort_by(f64::total_cmp);
         Some(Point {

@@ -26,7 +26,7 @@ fn heights(page: &str, drawing: &str, hue: &str) -> Vec<i32> {
 #[test]
 fn an_outage_is_seen_beside_fast_baselines() {
     let mut report = sample();
-    let second = |second, operations| json::TimelinePoint {
+    let second = |second, operations| model::TimelinePoint {
         second,
         operations,
         ..report.runs[0].timeline[0]
@@ -40,7 +40,7 @@ fn an_outage_is_seen_beside_fast_baselines() {
     let raft = run("raft", vec![second(0, 800), second(1, 0), second(2, 800)]);
     let echo = run("echo", vec![second(0, 100_000), second(1, 100_000)]);
     let span = |report: &Report, hue| {
-        let heights = heights(&html::page(report), "Operations per second", hue);
+        let heights = heights(&report.to_html(), "Operations per second", hue);
         let highest = heights.iter().max().expect("it is drawn");
         highest - heights.iter().min().expect("it is drawn")
     };
@@ -64,7 +64,7 @@ fn a_run_of_one_second_is_a_dot_in_the_timeline() {
     };
     assert_eq!((run.timeline.len(), dots(&run)), (1, 1));
     let mut longer = run.clone();
-    longer.timeline.push(json::TimelinePoint {
+    longer.timeline.push(model::TimelinePoint {
         second: 1,
         ..run.timeline[0]
     });
@@ -85,7 +85,7 @@ fn loads_with_different_numbers_of_clients_are_one_curve() {
     report.runs = loads.into();
     // Lines with two points reach up to the 99th percentile.
     let curves = |report: &Report| {
-        let page = html::page(report);
+        let page = report.to_html();
         let lines = lines(&page, "Response time over", "#3377CC").into_iter();
         lines.filter(|points| points.len() == 3).count()
     };
@@ -197,11 +197,11 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
             algorithm: algorithm.into(),
             share,
             rate: share.map(|share| 100.0 * f64::from(share)),
-            mode: share.map_or(json::Loop::Closed, |_| json::Loop::Open),
+            mode: share.map_or(model::Loop::Closed, |_| model::Loop::Open),
             ..run.clone()
         })
         .collect();
-    let page = html::page(&report);
+    let page = report.to_html();
     let (_, key) = page.split_once("class=\"key\"").expect("there is a key");
     let (key, _) = key.split_once("</p>").expect("it ends");
     let entries: Vec<(&str, &str)> = key

@@ -14,7 +14,7 @@ use crate::{
     cluster::{link::Links, load::Outages, nodes::Nodes, plan::Plan, recovery::Recoveries},
 };
 use anyhow::{Context as _, anyhow};
-use bench::report::json::FaultReport;
+use bench::report::model::FaultReport;
 use consensus_core::{
     NodeId,
     fault::{Fault, FaultFamily, FaultSpec, Target},
@@ -163,13 +163,11 @@ impl FaultInjector {
     pub(crate) fn reports(&self, outages: &Outages, recoveries: &Recoveries) -> Vec<FaultReport> {
         let told = |(fault, report): (&usize, &FaultReport)| {
             let away = outages.away(*fault);
-            let mut report = FaultReport {
-                outage_ms: away.map(|away| away.lasted.as_secs_f64() * 1000.0),
-                recovery: recoveries.of(*fault, away),
-                ..report.clone()
-            };
+            let mut report = report.clone();
+            report.outage_ms = away.map(|away| away.lasted.as_secs_f64() * 1000.0);
+            report.recovery = recoveries.of(*fault, away);
             if let Some(served) = outages.served_earlier(*fault) {
-                report.set_served_ms(served.as_secs_f64() * 1000.0);
+                report.served_ms = Some(served.as_secs_f64() * 1000.0);
             }
             report
         };
@@ -234,16 +232,12 @@ impl FaultInjector {
         let is_late = self.is_late(at);
         let targets = if is_late { Vec::new() } else { targets };
         self.affected.insert(fault, targets.clone());
-        self.reports.insert(
-            fault,
-            FaultReport {
-                node: match targets[..] {
-                    [node] => Some(node.0),
-                    _ => None,
-                },
-                ..spec_report(spec, at)
-            },
-        );
+        let mut report = spec_report(spec, at);
+        if let [node] = targets[..] {
+            report.node = Some(node.0);
+        }
+        report.skipped = targets.is_empty();
+        self.reports.insert(fault, report);
         if targets.is_empty() {
             let why = match is_late {
                 true => FaultReport::TOO_LATE,
@@ -461,15 +455,11 @@ async fn elected(nodes: &Nodes) -> Option<NodeId> {
 
 /// The report of a fault, built from its specification alone.
 pub(super) fn spec_report(spec: &FaultSpec, at: Duration) -> FaultReport {
-    FaultReport {
-        kind: spec.fault.kind().word().to_owned(),
-        target: target(&spec.fault),
-        node: None,
-        at_s: at.as_secs_f64(),
-        outage_ms: None,
-        recovery: None,
-        detail: None,
-    }
+    let mut report = FaultReport::default();
+    report.kind = spec.fault.kind().word().to_owned();
+    report.target = target(&spec.fault);
+    report.at_s = at.as_secs_f64();
+    report
 }
 
 /// The target in a specification, as text.

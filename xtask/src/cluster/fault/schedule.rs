@@ -2,7 +2,7 @@
 
 use super::injector::spec_report;
 use crate::{algorithms::meant, exit_status::refusal};
-use bench::report::json::FaultReport;
+use bench::report::model::FaultReport;
 use consensus_core::{
     NodeId,
     fault::{Fault, FaultError, FaultFamily, FaultKind, FaultSpec, Target, When},

@@ -1,11 +1,36 @@
-//! A fault's scheduled time, and the time until the nodes served again.
-//!
-//! The file stores them in the fields `planned_s` and `served_ms`. [`FaultReport`] cannot gain
-//! fields, because programs list all of them in struct literals, so in memory they are at the start
-//! and the end of [`FaultReport::detail`].
+//! The released `FaultReport`, which stores two times at the start and the end of its `detail`.
 
-use super::json::FaultReport;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use crate::report::{
+    model::{self, Recovery},
+    upgrade,
+};
+use serde::{Deserialize, Serialize};
+
+/// One fault that was injected.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(from = "model::FaultReport", into = "model::FaultReport")]
+#[deprecated(note = "use `report::model::FaultReport`")]
+pub struct FaultReport {
+    /// The name of the fault, such as `kill`.
+    pub kind: String,
+    /// The target as given, such as `leader`.
+    pub target: String,
+    /// The affected node; null if there were several.
+    pub node: Option<u16>,
+    /// When it was injected, in seconds since measurement began.
+    pub at_s: f64,
+    /// The outage: from the fault until an operation that began after it completed. For a fault
+    /// with delayed effect, such as a restart, it is the longest time without a completed operation
+    /// since the fault began. Null if the outage lasted until the end of the run, if the fault
+    /// [had no target](Self::struck_nothing), or if the run violated a safety property.
+    pub outage_ms: Option<f64>,
+    /// The phases of the outage; null without a leader, or if nothing was observed.
+    pub recovery: Option<Recovery>,
+    /// Further details, such as the message with which a node refused to start. In memory they
+    /// follow the fault's scheduled time, which the file stores separately as
+    /// [`planned_s`](Self::planned_s).
+    pub detail: Option<String>,
+}
 
 const BEGINNING: &str = "planned for ";
 const END: &str = " s";
@@ -45,6 +70,17 @@ fn joined(seconds: f64, rest: Option<&str>) -> String {
 }
 
 impl FaultReport {
+    /// The detail of a fault whose target was not running.
+    pub const NO_TARGET: &str = model::FaultReport::NO_TARGET;
+    /// The detail of a fault that was delayed beyond the end of the run.
+    pub const TOO_LATE: &str = model::FaultReport::TOO_LATE;
+
+    /// Whether the fault was scheduled but never injected.
+    #[must_use]
+    pub fn struck_nothing(&self) -> bool {
+        model::FaultReport::from(self.clone()).skipped
+    }
+
     /// The scheduled time in seconds since measurement began. The fault is injected later if the
     /// previous one is still in progress. `None` in reports of older releases.
     #[must_use]
@@ -81,48 +117,53 @@ impl FaultReport {
     }
 }
 
-/// The fields of the file.
-#[derive(Serialize, Deserialize)]
-struct Written {
-    /// Missing in reports of older releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    planned_s: Option<f64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    detail: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    served_ms: Option<f64>,
+impl From<FaultReport> for model::FaultReport {
+    fn from(old: FaultReport) -> Self {
+        let detail = old.detail.as_deref();
+        let (detail, served_ms) = match detail.and_then(split_served) {
+            Some((rest, ms)) => (rest, Some(ms)),
+            None => (detail, None),
+        };
+        let (planned_s, detail) = match detail.and_then(split) {
+            Some((at, rest)) => (Some(at), rest),
+            None => (None, detail),
+        };
+        let mut new = Self {
+            planned_s,
+            served_ms,
+            detail: detail.map(str::to_owned),
+            kind: old.kind,
+            target: old.target,
+            node: old.node,
+            at_s: old.at_s,
+            outage_ms: old.outage_ms,
+            recovery: old.recovery,
+            ..Self::default()
+        };
+        upgrade::fault(&mut new);
+        new
+    }
 }
 
-/// For `#[serde(flatten, with)]` of [`FaultReport::detail`].
-pub(super) fn serialize<S: Serializer>(detail: &Option<String>, to: S) -> Result<S::Ok, S::Error> {
-    let detail = detail.as_deref();
-    let (detail, served_ms) = match detail.and_then(split_served) {
-        Some((rest, ms)) => (rest, Some(ms)),
-        None => (detail, None),
-    };
-    let (planned_s, detail) = match detail.and_then(split) {
-        Some((at, rest)) => (Some(at), rest),
-        None => (None, detail),
-    };
-    let written = Written {
-        planned_s,
-        detail: detail.map(str::to_owned),
-        served_ms,
-    };
-    written.serialize(to)
-}
-
-/// The reverse.
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    let written = Written::deserialize(from)?;
-    let detail = match written.planned_s {
-        Some(at) => Some(joined(at, written.detail.as_deref())),
-        None => written.detail,
-    };
-    Ok(match written.served_ms {
-        Some(ms) => Some(with_served(detail.as_deref(), ms)),
-        None => detail,
-    })
+impl From<model::FaultReport> for FaultReport {
+    fn from(new: model::FaultReport) -> Self {
+        let mut old = Self {
+            kind: new.kind,
+            target: new.target,
+            node: new.node,
+            at_s: new.at_s,
+            outage_ms: new.outage_ms,
+            recovery: new.recovery,
+            detail: new.detail,
+        };
+        if let Some(seconds) = new.planned_s {
+            old.set_planned_s(seconds);
+        }
+        if let Some(ms) = new.served_ms {
+            old.set_served_ms(ms);
+        }
+        old
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,54 @@
+//! How the load of a run was generated.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The load generator and its settings. Runs in which these differ are neither repetitions of each
+/// other, nor ranked or compared.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Load {
+    /// Increases when the same flags produce a different load. It is 1 up to release 0.1.2.
+    pub version: u32,
+}
+
+/// The load of a report that does not describe its own.
+impl Default for Load {
+    fn default() -> Self {
+        Self { version: 1 }
+    }
+}
+
+impl Load {
+    /// The load of this release.
+    #[must_use]
+    #[allow(clippy::needless_update)]
+    pub fn current() -> Self {
+        Self {
+            version: 2,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The differences from another load, with both values: `load version 1 and 2`.
+    #[must_use]
+    #[inline]
+    pub fn differences(&self, other: &Self) -> Vec<String> {
+        let both = [self, other].map(|load| serde_json::to_value(load).expect("names are strings"));
+        let objects = both.iter().filter_map(serde_json::Value::as_object);
+        let names: BTreeSet<_> = objects.flat_map(serde_json::Map::keys).collect();
+        let describe = |name: &String| {
+            let [ours, theirs] = both.each_ref().map(|load| {
+                load.get(name)
+                    .map_or_else(|| "default".to_owned(), ToString::to_string)
+            });
+            (ours != theirs).then(|| format!("load {name} {ours} and {theirs}"))
+        };
+        names.into_iter().filter_map(describe).collect()
+    }
+}

@@ -1,0 +1,169 @@
+//! The content of a report, which is also the schema of `report.json`.
+//!
+//! External scripts read these names, so fields may be added but never renamed. Latencies are in
+//! microseconds, times in seconds. A value that was not measured is null in the file, and is read
+//! as zeros or `NaN`.
+
+mod fault;
+mod figures;
+mod load;
+mod run;
+mod search;
+mod settings;
+mod verdict;
+
+pub use fault::{FaultReport, Recovery};
+pub use figures::{Floor, Latency, PerOperation, Site, Stages, TimelinePoint};
+pub use load::Load;
+pub use run::Run;
+pub use search::{Search, SearchStep};
+pub use settings::{Durability, Loop, Setting, Split};
+pub use verdict::{CheckReport, Verdict};
+
+use serde::{Deserialize, Serialize};
+
+/// The number in [`Report::schema`].
+pub const SCHEMA: u32 = 1;
+
+/// A whole `report.json`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// Always [`SCHEMA`].
+    pub schema: u32,
+    /// The command line, including the seed, to repeat the measurement. [Joined](Self::join)
+    /// reports have one line each.
+    pub command: String,
+    /// The machine and the build.
+    pub environment: Environment,
+    /// The runs, in execution order.
+    #[serde(deserialize_with = "super::upgrade::runs")]
+    pub runs: Vec<Run>,
+    /// Results of searches, if any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub searches: Vec<Search>,
+}
+
+impl Report {
+    /// A report of the current schema, without searches.
+    #[must_use]
+    pub const fn new(command: String, environment: Environment, runs: Vec<Run>) -> Self {
+        Self {
+            schema: SCHEMA,
+            command,
+            environment,
+            runs,
+            searches: Vec::new(),
+        }
+    }
+}
+
+/// The machine and the build.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Environment {
+    /// The commit, with `-dirty` when the tree differs from it; `unknown` outside a repository, and for a
+    /// program that may have been built from another commit.
+    pub git: String,
+    /// Output of `rustc --version` of the compiler that built the program.
+    pub rustc: String,
+    /// The Cargo profile of the build. Reports of the first release have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile: Option<String>,
+    /// The CPU model.
+    pub cpu: String,
+    /// The number of threads that this process can run in parallel.
+    pub cores: u32,
+    /// The kernel's release.
+    pub kernel: String,
+    /// Whether more busy processes shared the machine than it has cores. Then the figures compare algorithms,
+    /// but do not predict results with one machine for each node.
+    pub oversubscribed: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SAMPLE: &str = include_str!("../../../testdata/report.json");
+
+    #[test]
+    fn report_round_trips_through_json() {
+        let report: Report = serde_json::from_str(SAMPLE).unwrap();
+        assert_eq!(report.schema, SCHEMA);
+        let ours: serde_json::Value = serde_json::to_value(&report).unwrap();
+        let theirs: serde_json::Value = serde_json::from_str(SAMPLE).unwrap();
+        assert_eq!(ours, theirs);
+    }
+
+    #[test]
+    fn a_missing_field_is_an_error_and_not_a_zero() {
+        let cut = SAMPLE.replacen("\"timeouts\"", "\"time_outs\"", 1);
+        let error = serde_json::from_str::<Report>(&cut).unwrap_err();
+        assert!(error.to_string().contains("timeouts"), "{error}");
+    }
+
+    #[test]
+    fn unmeasured_value_is_null_and_never_zero() {
+        let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
+        let run = &mut report.runs[0];
+        run.latency_us = Latency::default();
+        run.per_operation = PerOperation::default();
+        (run.throughput_ops, run.rss_bytes_max) = (f64::NAN, 0);
+        run.timeline[0].p50 = 0;
+        let value = serde_json::to_value(&report).unwrap();
+        let first = &value["runs"][0];
+        for name in [
+            "latency_us",
+            "per_operation",
+            "throughput_ops",
+            "rss_bytes_max",
+        ] {
+            assert!(first[name].is_null(), "{name}");
+        }
+        assert!(first["timeline"][0]["p50"].is_null());
+        let read: Report = serde_json::from_value(value).unwrap();
+        assert!(read.runs[0].throughput_ops.is_nan());
+        assert_eq!(read.runs[0].latency_us, Latency::default());
+    }
+
+    #[test]
+    fn a_search_that_found_a_broken_property_can_be_read_back() {
+        let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
+        report.searches = vec![Search {
+            algorithm: "raft".into(),
+            repetition: 0,
+            bound_us: 10_000,
+            rate: None,
+            steps: vec![SearchStep {
+                rate: 500.0,
+                throughput_ops: f64::NAN,
+                p99_us: 0,
+                held: false,
+                why: "not linearizable: a stale read".into(),
+            }],
+        }];
+        let read: Report = serde_json::from_str(&report.to_json()).unwrap();
+        let step = &read.searches[0].steps[0];
+        assert!(step.throughput_ops.is_nan() && step.rate == 500.0);
+    }
+
+    /// Earlier releases wrote zeros.
+    #[test]
+    fn a_report_of_the_first_release_reads_the_same() {
+        let zeros = serde_json::to_string(&Stages::default()).unwrap();
+        let old = SAMPLE
+            .replace("\"stages_us\": null", &format!("\"stages_us\": {zeros}"))
+            .replace("\"rss_bytes_max\": null", "\"rss_bytes_max\": 0");
+        assert_ne!(old, SAMPLE);
+        let [old, new] =
+            [old.as_str(), SAMPLE].map(|text| serde_json::from_str::<Report>(text).unwrap());
+        assert_eq!(old, new);
+    }
+
+    #[test]
+    fn fields_added_later_do_not_stop_a_reader() {
+        let more = SAMPLE.replacen("\"schema\"", "\"later\": 1, \"schema\"", 1);
+        assert!(serde_json::from_str::<Report>(&more).is_ok());
+    }
+}
