@@ -4,7 +4,7 @@ use super::{
     fault::Schedule,
     hosts::{Hosts, SAME_HOST, Spec},
     link::{self, Links},
-    regions::Regions,
+    regions::Table,
     sites::{self, Site},
     sweep::{self, Point},
 };
@@ -289,7 +289,7 @@ pub(crate) fn plans(
 ) -> anyhow::Result<Vec<Plan>> {
     let variants: Vec<Variant> = variants.iter().cloned().map(Into::into).collect();
     check_flags(flags, &variants)?;
-    let regions = flags.regions.as_deref().map(Regions::read).transpose()?;
+    let regions = Table::read(flags)?;
     let nodes = match (&flags.nodes, &regions) {
         (Some(nodes), _) => nodes.to_vec(),
         (None, None) => vec![NODES],
@@ -322,11 +322,11 @@ pub(crate) fn plans(
 }
 
 /// The `--nodes` that put one process into each region.
-fn one_node_each(regions: &Regions, coordinator: Coordinator) -> anyhow::Result<u16> {
-    match u16::try_from(regions.names().len()) {
+fn one_node_each(regions: &Table, coordinator: Coordinator) -> anyhow::Result<u16> {
+    match u16::try_from(regions.nodes_max()) {
         Ok(count @ ..=31) => Ok(count.saturating_sub(processes(0, coordinator)).max(1)),
         _ => Err(refusal(
-            "--regions has more regions than a cluster can have nodes; choose a number with --nodes",
+            "--regions has more regions than a cluster can have nodes; choose some with --nodes-at",
         )),
     }
 }
@@ -401,7 +401,7 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
 fn template(
     flags: &ClusterFlags,
     point: Point,
-    regions: Option<&Regions>,
+    regions: Option<&Table>,
     hosts: &[Spec],
     seed: u64,
 ) -> anyhow::Result<Plan> {
@@ -426,7 +426,7 @@ fn template(
                 "--fault add cannot be combined with --regions: the new node would have no region",
             ));
         }
-        links = links.in_regions(regions)?;
+        links = links.in_regions(&regions.select(processes, flags.clients_at.as_deref())?)?;
     }
     let sites = match (point.proposers, flags.clients_at.as_deref()) {
         (Some(count), _) => sites::first(count, &links)?,

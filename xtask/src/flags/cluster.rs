@@ -68,10 +68,15 @@ pub(crate) struct ClusterFlags {
           value_parser = value::list(value::count::<u16>(1..=31)))]
     pub(crate) proposers: Option<Box<[u16]>>,
 
-    /// Emulate regions: a CSV matrix of round-trip times in milliseconds, with names in the first row and column,
-    /// or `aws5` for five AWS regions. Node 1 is in the first region, node 2 in the second, and so on
+    /// Emulate regions: a CSV or Markdown file of round-trip times in milliseconds, as a matrix or
+    /// with one pair of regions per line; or `aws5` for five AWS regions
     #[arg(long, value_name = "FILE")]
     pub(crate) regions: Option<PathBuf>,
+
+    /// The region of each node, such as `virginia,virginia,tokyo`. Node 1 leads or coordinates
+    /// [default: the regions in the order of the file]
+    #[arg(long, value_name = "LIST", requires = "regions")]
+    pub(crate) nodes_at: Option<String>,
 
     /// How long a client waits for a response. After that the outcome is unknown and counts as a
     /// timeout [default: 1000, plus twenty times the longest delay of `--link` or to `--hosts`]
@@ -176,7 +181,8 @@ pub(crate) struct ClusterFlags {
     pub(crate) check: bool,
 
     /// Check the history, and write it to this file in Jepsen's EDN format for an external checker.
-    /// With several runs, each gets a numbered file next to it
+    /// With several runs, each gets a numbered file next to it. A directory, such as `keys/`, gets one
+    /// file per key, as Knossos needs
     #[arg(long, value_name = "FILE", conflicts_with = "search")]
     pub(crate) history: Option<PathBuf>,
 

@@ -1,4 +1,5 @@
-//! The regions file: a matrix of round-trip times in milliseconds, as a spreadsheet saves it.
+//! The regions file: round-trip times in milliseconds, as a matrix or as one pair of regions per
+//! line, in CSV or in Markdown tables.
 //!
 //! ```text
 //! ,frankfurt,virginia,tokyo
@@ -7,21 +8,29 @@
 //! tokyo,225,150,0
 //! ```
 
-use super::{Regions, position};
+use super::{
+    number::{is_blank, is_number},
+    position,
+    table::{Cell, Table},
+};
 use consensus_core::text;
-use std::time::Duration;
 
 /// Candidates for the separator of cells. The comma is last because it also occurs in numbers.
 const SEPARATORS: [u8; 4] = *b";\t|,";
 /// The maximum number of title rows above the header.
 const TITLE_ROWS_MAX: usize = 20;
-/// Cells that stand for no value, in lower case.
-const BLANKS: [&str; 8] = ["", "-", "–", "—", "x", "n/a", "na", "#n/a"];
-/// A longer round trip is most likely in another unit.
-const ROUND_TRIP_MAX_MS: f64 = 5_000.0;
-/// The two directions between two regions may differ by this factor, plus [`ASYMMETRY_MS`].
-const ASYMMETRY_FACTOR: f64 = 1.5;
-const ASYMMETRY_MS: f64 = 5.0;
+/// Words in the heading of a column that does not hold milliseconds.
+const OTHER_UNITS: [&str; 9] = [
+    "s",
+    "sec",
+    "seconds",
+    "us",
+    "µs",
+    "usec",
+    "microseconds",
+    "ns",
+    "nanoseconds",
+];
 
 /// A row that is not empty.
 struct Row {
@@ -30,51 +39,170 @@ struct Row {
     cells: Vec<String>,
 }
 
-/// A cell of the matrix that has a value.
-struct Cell<'a> {
-    line: u64,
-    from: usize,
-    to: usize,
-    text: &'a str,
+/// One table of a file.
+enum Block {
+    /// The names of the columns, and the rows below them.
+    Matrix(Vec<String>, Vec<Row>),
+    /// Rows of two names and a time, after an optional header.
+    Pairs(Vec<Row>),
 }
 
 /// Parses the content of a regions file.
 ///
 /// # Errors
 /// A message that names the cause and the remedy.
-pub(super) fn parse(bytes: &[u8]) -> Result<Regions, String> {
+pub(super) fn parse(bytes: &[u8]) -> Result<Table, String> {
     if bytes.starts_with(b"PK\x03\x04") {
         return Err("this is a workbook, not text; save the sheet as CSV".to_owned());
     }
     let text = text::decode(bytes).map_err(|error| error.to_string())?;
     let text = text::visible(&text);
-    let mut tables = SEPARATORS.iter().map(|separator| rows(&text, *separator));
-    let Some((names, body)) = tables.find_map(split_header) else {
+    let mut blocks = markdown_blocks(&text);
+    if blocks.is_empty() {
+        let tables = SEPARATORS.iter().map(|separator| rows(&text, *separator));
+        let aligned = Some(aligned_rows(&text)).filter(|rows| are_pairs(rows));
+        blocks.extend(tables.chain(aligned).find_map(block));
+    }
+    if blocks.is_empty() {
         return Err(
-            "found no matrix: the first row and the first column must name the same regions, at \
-             least two, as in `,paris,tokyo` above `paris,0,220`"
+            "found no matrix, as in `,paris,tokyo` above `paris,0,220`, and no pairs, as in \
+             `paris,tokyo,220`"
                 .to_owned(),
         );
+    }
+    let mut table = Table::default();
+    // The columns of all tables come first, because their order is the default order of the nodes.
+    for block in &blocks {
+        if let Block::Matrix(names, _) = block {
+            add_columns(&mut table, names)?;
+        }
+    }
+    for block in &blocks {
+        match block {
+            Block::Matrix(names, body) => add_matrix(&mut table, names, body)?,
+            Block::Pairs(rows) => add_pairs(&mut table, rows)?,
+        }
+    }
+    Ok(table)
+}
+
+fn block(rows: Vec<Row>) -> Option<Block> {
+    match are_pairs(&rows) {
+        true => Some(Block::Pairs(rows)),
+        false => split_header(rows).map(|(names, body)| Block::Matrix(names, body)),
+    }
+}
+
+/// The tables of a Markdown page that hold round-trip times. A wide matrix may be split into
+/// several tables with some of the columns each.
+fn markdown_blocks(text: &str) -> Vec<Block> {
+    let lines: Vec<(u64, &str)> = (1..).zip(text.lines()).collect();
+    let row = |(line, text): &(u64, &str)| {
+        let cells = text.trim().strip_prefix('|').unwrap_or(text).split('|');
+        let cells = cells.map(|cell| cell.trim().trim_matches(['*', '`']).to_owned());
+        let mut cells: Vec<_> = cells.collect();
+        while cells.pop_if(|cell| cell.is_empty()).is_some() {}
+        Row { line: *line, cells }
     };
+    let tables = lines.split(|(_, text)| !text.contains('|'));
+    let blocks = tables.filter_map(|lines| {
+        let [header, (_, rule), body @ ..] = lines else {
+            return None;
+        };
+        if !rule.contains('-') || !rule.trim().chars().all(|letter| "|-: ".contains(letter)) {
+            return None;
+        }
+        let mut rows: Vec<_> = [header].into_iter().chain(body).map(row).collect();
+        if are_pairs(&rows) {
+            return Some(Block::Pairs(rows));
+        }
+        let names = rows.remove(0).cells.get(1..)?.to_vec();
+        let mut labels = rows.iter().filter_map(|row| row.cells.first());
+        let is_matrix = labels.any(|label| position(&names, label).is_some());
+        is_matrix.then_some(Block::Matrix(names, rows))
+    });
+    blocks.collect()
+}
+
+/// The rows of a text whose cells are separated by white space.
+fn aligned_rows(text: &str) -> Vec<Row> {
+    let row = |(line, text): (u64, &str)| {
+        let words = text.split_whitespace();
+        let words = words.take_while(|word| !word.starts_with('#'));
+        let cells = words.filter(|word| *word != "ms").map(str::to_owned);
+        Row {
+            line,
+            cells: cells.collect(),
+        }
+    };
+    (1..).zip(text.lines()).map(row).collect()
+}
+
+/// Whether every row with a time in its third cell starts with two names. In a matrix, the second
+/// cell is a time or blank.
+fn are_pairs(rows: &[Row]) -> bool {
+    let is_name = |cell: &String| !is_blank(cell) && !is_number(cell);
+    let mut timed = rows.iter().filter(|row| has_time(row)).peekable();
+    timed.peek().is_some() && timed.all(|row| row.cells[..2].iter().all(is_name))
+}
+
+fn has_time(row: &Row) -> bool {
+    row.cells.get(2).is_some_and(|cell| is_number(cell))
+}
+
+fn add_pairs(table: &mut Table, rows: &[Row]) -> Result<(), String> {
+    let (titles, body) = rows.split_at(rows.iter().position(has_time).unwrap_or(0));
+    if let Some(heading) = titles.last().and_then(|row| row.cells.get(2)) {
+        let mut words = heading.split(|letter: char| !letter.is_alphabetic());
+        if words.any(|word| OTHER_UNITS.contains(&word.to_lowercase().as_str())) {
+            return Err(format!(
+                "`{heading}` is not in milliseconds; convert the times"
+            ));
+        }
+    }
+    for Row { line, cells } in body {
+        match &cells[..] {
+            [from, to, time] => {
+                let (from, to) = (table.intern(from), table.intern(to));
+                add_cell(table, *line, from, to, time);
+            }
+            // A note, or a pair without a time.
+            [] | [_] | [_, _] => {}
+            _ => {
+                return Err(format!(
+                    "line {line}: {} cells instead of two regions and one time; remove the other \
+                     columns, and write decimals with a point",
+                    cells.len()
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn add_cell(table: &mut Table, line: u64, from: usize, to: usize, text: &str) {
+    if !is_blank(text) {
+        let text = text.to_owned();
+        table.cells.push(Cell {
+            line,
+            from,
+            to,
+            text,
+        });
+    }
+}
+
+fn add_columns(table: &mut Table, names: &[String]) -> Result<(), String> {
     for (index, name) in names.iter().enumerate() {
         if name.is_empty() {
             return Err(format!("region {} has no name in the first row", index + 1));
         }
-        if position(&names, name) != Some(index) {
+        if position(names, name) != Some(index) {
             return Err(format!("the first row names `{name}` twice"));
         }
+        table.intern(name);
     }
-    let cells = cells(&names, &body)?;
-    let mut given = vec![vec![None; names.len()]; names.len()];
-    for cell in &cells {
-        let ms = milliseconds(cell.text, &cells).map_err(|why| {
-            let (line, from, to) = (cell.line, &names[cell.from], &names[cell.to]);
-            format!("line {line}, {from} to {to}: `{}` {why}", cell.text)
-        })?;
-        given[cell.from][cell.to] = Some(ms);
-    }
-    let round_trips = symmetric(&names, &given)?;
-    Ok(Regions { names, round_trips })
+    Ok(())
 }
 
 /// The rows of a text that are not empty.
@@ -119,10 +247,7 @@ fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
         let lacks_corner = a.cells[0] == *label && b.cells.len() == a.cells.len() + 1;
         let names = a.cells.get(if lacks_corner { 0 } else { margin + 1 }..)?;
         // A symmetric matrix without names would match too, with its times as the names.
-        let is_data = digits(&a.cells[margin])
-            .replace(',', ".")
-            .parse::<f64>()
-            .is_ok();
+        let is_data = is_number(&a.cells[margin]);
         let is_header = !is_data && names.len() >= 2 && position(names, label).is_some();
         is_header.then(|| (at, margin, names.to_vec()))
     })?;
@@ -133,9 +258,9 @@ fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
     Some((names, body))
 }
 
-/// The cells that have a value.
-fn cells<'a>(names: &[String], body: &'a [Row]) -> Result<Vec<Cell<'a>>, String> {
-    let (mut cells, mut seen) = (Vec::new(), Vec::new());
+fn add_matrix(table: &mut Table, names: &[String], body: &[Row]) -> Result<(), String> {
+    let columns: Vec<_> = names.iter().map(|name| table.intern(name)).collect();
+    let mut seen = Vec::new();
     for Row { line, cells: row } in body {
         // A row without values is a note, or the empty end of half a matrix.
         let Some((label, values)) = row.split_first().filter(|(_, rest)| !rest.is_empty()) else {
@@ -150,10 +275,11 @@ fn cells<'a>(names: &[String], body: &'a [Row]) -> Result<Vec<Cell<'a>>, String>
         if label.is_empty() {
             return Err(format!("line {line}: the first column names no region"));
         }
-        let from = position(names, label).ok_or_else(|| {
-            let names = names.join(", ");
-            format!("line {line}: `{label}` is not one of the regions in the first row: {names}")
-        })?;
+        let known = table.names.len();
+        let from = table.intern(label);
+        if from == known {
+            table.row_without_column.get_or_insert((*line, from));
+        }
         if seen.contains(&from) {
             return Err(format!("line {line}: `{label}` has a row already"));
         }
@@ -166,87 +292,9 @@ fn cells<'a>(names: &[String], body: &'a [Row]) -> Result<Vec<Cell<'a>>, String>
                 names.len()
             ));
         }
-        for (to, text) in values.iter().enumerate() {
-            if !BLANKS.contains(&text.to_lowercase().as_str()) {
-                let line = *line;
-                cells.push(Cell {
-                    line,
-                    from,
-                    to,
-                    text,
-                });
-            }
+        for (to, text) in columns.iter().zip(values) {
+            add_cell(table, *line, from, *to, text);
         }
     }
-    Ok(cells)
-}
-
-/// A cell without its unit, and without spaces and apostrophes between thousands.
-fn digits(cell: &str) -> String {
-    let cell = cell.to_lowercase().replace([' ', '\'', '’'], "");
-    cell.strip_suffix("ms").unwrap_or(&cell).to_owned()
-}
-
-/// The point or comma in a number such as `1.234`, where it may also separate thousands.
-fn ambiguous_mark(number: &str) -> Option<char> {
-    let mark = number.chars().find(|letter| ".,".contains(*letter))?;
-    let (whole, fraction) = number.split_once(mark)?;
-    let grouped: f64 = format!("{whole}{fraction}").parse().ok()?;
-    let is_plausible = (1_000.0..=ROUND_TRIP_MAX_MS).contains(&grouped);
-    (fraction.len() == 3 && is_plausible).then_some(mark)
-}
-
-/// The value of a cell. The other cells show which mark is the decimal one.
-fn milliseconds(cell: &str, all: &[Cell<'_>]) -> Result<f64, String> {
-    let mut number = digits(cell);
-    if let Some(mark) = ambiguous_mark(&number) {
-        let mut others = all.iter().map(|cell| digits(cell.text));
-        let decimal_mark = |other: &str| other.chars().rfind(|letter| ".,".contains(*letter));
-        if !others
-            .any(|other| decimal_mark(&other) == Some(mark) && ambiguous_mark(&other).is_none())
-        {
-            return Err(format!(
-                "is ambiguous; write {} for thousands, or {number}0 for a fraction",
-                number.replace(mark, "")
-            ));
-        }
-    }
-    if let Some((point, comma)) = number.rfind('.').zip(number.rfind(',')) {
-        number = number.replace(if point < comma { '.' } else { ',' }, "");
-    }
-    match number.replace(',', ".").parse() {
-        Ok(ms) if (0.0..=ROUND_TRIP_MAX_MS).contains(&ms) => Ok(ms),
-        _ => Err(format!(
-            "is not a number of milliseconds between 0 and {ROUND_TRIP_MAX_MS}"
-        )),
-    }
-}
-
-/// Completes half a matrix, and averages the two directions of a whole one.
-fn symmetric(names: &[String], given: &[Vec<Option<f64>>]) -> Result<Vec<Vec<Duration>>, String> {
-    let between = |a: usize, b: usize| {
-        let (from, to) = (&names[a], &names[b]);
-        let ms = match (given[a][b], given[b][a]) {
-            (None, None) if a == b => 0.0,
-            (None, None) => {
-                return Err(format!(
-                    "the round-trip time between {from} and {to} is missing"
-                ));
-            }
-            // Some programs fill the unused half with zeros.
-            (Some(ms), None | Some(0.0)) | (None | Some(0.0), Some(ms)) => ms,
-            (Some(x), Some(y)) if x.max(y) > x.min(y) * ASYMMETRY_FACTOR + ASYMMETRY_MS => {
-                return Err(format!(
-                    "{from} to {to} is {x} ms, but {to} to {from} is {y} ms; a round trip takes \
-                     about as long from either end, so correct one of them"
-                ));
-            }
-            (Some(x), Some(y)) => f64::midpoint(x, y),
-        };
-        Ok(Duration::from_micros((ms * 1_000.0).round() as u64))
-    };
-    let all = || 0..names.len();
-    all()
-        .map(|a| all().map(|b| between(a, b)).collect())
-        .collect()
+    Ok(())
 }

@@ -1,21 +1,24 @@
 //! Regions: named locations, and the round-trip times between them. Node *i* is in region *i*.
 
 mod file;
+mod number;
+mod table;
 #[cfg(test)]
 mod tests;
 
-use crate::exit_status::{refusal, refused};
-use anyhow::Context as _;
+pub(super) use table::Table;
+
 use bench::planet;
-use std::{fs, path::Path, time::Duration};
+use std::time::Duration;
 
 /// The name of the built-in regions.
 pub(super) const AWS5: &str = "aws5";
 
-/// A symmetric matrix of round-trip times.
+/// The regions of a run: those of the nodes, then those that have only clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Regions {
     names: Vec<String>,
+    /// A row for each region, with a column for each node.
     round_trips: Vec<Vec<Duration>>,
 }
 
@@ -30,34 +33,32 @@ impl Regions {
         }
     }
 
-    /// Reads `--regions`: a file, or the name of the built-in regions.
-    ///
-    /// # Errors
-    /// A refusal that names the file, the line and the cause.
-    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        if path == Path::new(AWS5) && !path.exists() {
-            return Ok(Self::aws5());
-        }
-        let bytes = fs::read(path)
-            .with_context(|| format!("cannot read --regions {}", path.display()))
-            .map_err(refused)?;
-        file::parse(&bytes).map_err(|why| refusal(format!("{}: {why}", path.display())))
-    }
-
     /// The names, in the order of the nodes.
     pub(super) fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// The index of the region with this name, in upper or lower case.
+    /// The index of the region with this name.
     pub(super) fn find(&self, name: &str) -> Option<usize> {
-        position(&self.names, name)
+        find(&self.names, name)
     }
 
-    /// The round-trip time between two regions, or within one.
+    /// The round-trip time between two regions, or within one. One of them must have a node.
     pub(super) fn round_trip(&self, a: usize, b: usize) -> Duration {
-        self.round_trips[a][b]
+        self.round_trips[a.max(b)][a.min(b)]
     }
+}
+
+/// Finds a name from the command line, where `eastus2` may stand for `East US 2`.
+fn find(names: &[String], name: &str) -> Option<usize> {
+    let compact = |name: &str| {
+        name.to_lowercase()
+            .replace(|c: char| !c.is_alphanumeric(), "")
+    };
+    position(names, name).or_else(|| {
+        let mut matches = (0..names.len()).filter(|index| compact(&names[*index]) == compact(name));
+        matches.next().filter(|_| matches.next().is_none())
+    })
 }
 
 fn position(names: &[String], name: &str) -> Option<usize> {

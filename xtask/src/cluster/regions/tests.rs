@@ -1,8 +1,22 @@
-use super::{Regions, file::parse};
+use super::{Regions, file};
 use std::time::Duration;
 
+const PAIRS: &str = "Paris,São Paulo,190.5\nParis,Tokyo,220\nSão Paulo,Tokyo,260\n";
 const PLAIN: &str =
     ",Paris,São Paulo,Tokyo\nParis,0,190.5,220\nSão Paulo,190.5,0,260\nTokyo,220,260,0\n";
+
+fn select(
+    bytes: &[u8],
+    nodes_at: Option<&str>,
+    clients_at: Option<&str>,
+) -> Result<(Regions, Vec<String>), String> {
+    let table = file::parse(bytes)?.place_nodes(nodes_at, false)?;
+    table.regions(table.nodes_max(), clients_at)
+}
+
+fn parse(bytes: &[u8]) -> Result<Regions, String> {
+    select(bytes, None, None).map(|(regions, _)| regions)
+}
 
 fn plain() -> Regions {
     parse(PLAIN.as_bytes()).expect("it is valid")
@@ -35,6 +49,16 @@ fn the_forms_that_people_save_give_the_same_matrix() {
         format!("{header}Paris\nSão Paulo,190.5\ntokyo,220,260\n"),
         format!("{header}Paris,0,190.5,220\nSão Paulo,0,0,260\nTokyo,0,0,0\n"),
         format!("{header}Tokyo,221,260,0\nParis,0,190.5,219\n"),
+        PAIRS.to_owned(),
+        format!("from,to,RTT (ms)\n{PAIRS}Tokyo,Paris,220\nTokyo,Tokyo,-\n"),
+        PAIRS.replace(',', ";").replace('.', ","),
+        format!("from | to | ms\n--|--|--\n{}", PAIRS.replace(',', " | ")),
+        format!(
+            "{}| Author | Year |\n|-|-|\n| Us | 2026 |\n\n\
+             | Source | Paris | São Paulo |\n|:--|--:|--:|\n| **São Paulo** | 190.5 | |\n\n## Asia\n\
+             | | `Tokyo` |\n|---|---|\n| Paris | 220 |\n| São Paulo | 260 |\n| Tokyo | |\n",
+            "Prose, with commas; and more.\n".repeat(30)
+        ),
     ];
     for form in forms {
         assert_eq!(parse(form.as_bytes()), Ok(plain()), "{form}");
@@ -99,6 +123,15 @@ fn a_file_that_cannot_be_used_is_rejected_with_its_cause() {
             format!("{PLAIN}Paris,0,1,2\n"),
             "line 5: `Paris` has a row already",
         ),
+        (
+            format!("a,b,rtt_us\n{PAIRS}"),
+            "`rtt_us` is not in milliseconds",
+        ),
+        (PAIRS.replace('\n', ",300\n"), "line 1: 4 cells instead of"),
+        (
+            format!("{PAIRS}Paris,Tokyo,300\n"),
+            "`300` contradicts line 2",
+        ),
         ("PK\u{3}\u{4}".to_owned(), "save the sheet as CSV"),
     ] {
         let error = parse(text.as_bytes()).expect_err(&text);
@@ -106,4 +139,61 @@ fn a_file_that_cannot_be_used_is_rejected_with_its_cause() {
     }
     let error = parse(b";a;S\xe3o\na;0;1\n").expect_err("it is Windows-1252");
     assert!(error.contains("save the file as UTF-8"), "{error}");
+}
+
+#[test]
+fn pairs_may_be_aligned_with_spaces() {
+    let aligned = parse(b"# ping of 3 May\na  b  10 ms\n\na  c  20\nb  c  25ms\n");
+    assert_eq!(
+        aligned.expect("it is valid"),
+        parse(b",a,b,c\na,,10,20\nb,,,25\n").expect("it is valid")
+    );
+}
+
+#[test]
+fn only_the_cells_of_selected_regions_must_be_valid() {
+    let text = b"Source,North,East US 2,South,New\nNorth,2,20,30,timeout\nEast US 2,22,,40,\n\
+                 Island,70,80,90,15\nSouth,30,40,,0\n";
+    let (regions, warnings) =
+        select(text, Some("eastus2, north,North"), Some("1,island")).expect("they are complete");
+    assert_eq!(
+        regions.names(),
+        ["East US 2", "North", "North (node 3)", "Island"]
+    );
+    let ms = [(0, 1), (1, 2), (3, 0), (2, 3)].map(|(a, b)| regions.round_trip(a, b).as_millis());
+    assert_eq!((ms, warnings.len()), ([21, 2, 80, 70], 0));
+
+    let table = file::parse(text).and_then(|table| table.place_nodes(None, true));
+    let (first, _) = table
+        .and_then(|table| table.regions(3, None))
+        .expect("they are complete");
+    assert_eq!(first.names(), ["North", "East US 2", "South"]);
+
+    for (nodes_at, clients_at, expected) in [
+        ("north,new", None, "`timeout` is not a number"),
+        (
+            "eastus2",
+            Some("new"),
+            "between New and East US 2 is missing",
+        ),
+        ("nrth", None, "did you mean north?"),
+        ("north", Some("iland"), "did you mean island?"),
+    ] {
+        let error = select(text, Some(nodes_at), clients_at).expect_err(nodes_at);
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_zero_between_two_regions_is_never_silent() {
+    let unmeasured = b"Source,America,Gulf,Europe\nAmerica,,0,90\nEurope,91,0,\n";
+    for (nodes_at, clients_at) in [(None, None), (Some("america"), Some("gulf"))] {
+        let error = select(unmeasured, nodes_at, clients_at).expect_err("Gulf has no location");
+        assert!(error.contains("America and Gulf is 0 ms, but"), "{error}");
+    }
+    let (_, warnings) = select(b"a,b,0\na,c,90\nb,c,91\n", None, None).expect("it is consistent");
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("a and b is 0 ms")),
+        "{warnings:?}"
+    );
 }

@@ -1,0 +1,60 @@
+//! The numbers of a regions file, in the notations of different locales.
+
+/// Cells that stand for no value, in lower case.
+const BLANKS: [&str; 8] = ["", "-", "–", "—", "x", "n/a", "na", "#n/a"];
+/// A longer round trip is most likely in another unit.
+const ROUND_TRIP_MAX_MS: f64 = 5_000.0;
+
+/// Whether a cell stands for no value.
+pub(super) fn is_blank(cell: &str) -> bool {
+    BLANKS.contains(&cell.to_lowercase().as_str())
+}
+
+/// Whether a cell holds a number rather than a name.
+pub(super) fn is_number(cell: &str) -> bool {
+    digits(cell).replace(',', ".").parse::<f64>().is_ok()
+}
+
+/// A cell without its unit, and without spaces and apostrophes between thousands.
+fn digits(cell: &str) -> String {
+    let cell = cell.to_lowercase().replace([' ', '\'', '’'], "");
+    cell.strip_suffix("ms").unwrap_or(&cell).to_owned()
+}
+
+/// The point or comma in a number such as `1.234`, where it may also separate thousands.
+fn ambiguous_mark(number: &str) -> Option<char> {
+    let mark = number.chars().find(|letter| ".,".contains(*letter))?;
+    let (whole, fraction) = number.split_once(mark)?;
+    let grouped: f64 = format!("{whole}{fraction}").parse().ok()?;
+    let is_plausible = (1_000.0..=ROUND_TRIP_MAX_MS).contains(&grouped);
+    (fraction.len() == 3 && is_plausible).then_some(mark)
+}
+
+/// The value of a cell. The other cells show which mark is the decimal one.
+pub(super) fn milliseconds<'a>(
+    cell: &str,
+    all: impl Iterator<Item = &'a str>,
+) -> Result<f64, String> {
+    let mut number = digits(cell);
+    if let Some(mark) = ambiguous_mark(&number) {
+        let mut others = all.map(digits);
+        let decimal_mark = |other: &str| other.chars().rfind(|letter| ".,".contains(*letter));
+        if !others
+            .any(|other| decimal_mark(&other) == Some(mark) && ambiguous_mark(&other).is_none())
+        {
+            return Err(format!(
+                "is ambiguous; write {} for thousands, or {number}0 for a fraction",
+                number.replace(mark, "")
+            ));
+        }
+    }
+    if let Some((point, comma)) = number.rfind('.').zip(number.rfind(',')) {
+        number = number.replace(if point < comma { '.' } else { ',' }, "");
+    }
+    match number.replace(',', ".").parse() {
+        Ok(ms) if (0.0..=ROUND_TRIP_MAX_MS).contains(&ms) => Ok(ms),
+        _ => Err(format!(
+            "is not a number of milliseconds between 0 and {ROUND_TRIP_MAX_MS}"
+        )),
+    }
+}
