@@ -1,7 +1,8 @@
 //! `--history`: the clients' history in Jepsen's EDN format, one operation map per line.
 //!
 //! Key-value operations are independent registers (`:value [key value]`), as `jepsen.independent`
-//! and Knossos read them. Transactions over shards are Elle's list-append. Operations that certainly
+//! reads them. Knossos alone checks one register, so a directory gets one file per key.
+//! Transactions over shards are Elle's list-append. Operations that certainly
 //! had no effect are not part of the checked history, so there is no `:fail`.
 
 use super::{load::ClientRecords, plan::Plan};
@@ -21,8 +22,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The value of a key that was never written, in the history of one key. Knossos takes a read of
+/// `nil` for one with an unknown result, and would accept it after a lost write.
+const ABSENT: &str = "-1";
+
 /// Enables the check of every plan that has a history, and gives it a file. With several such plans,
-/// the file names get the number and the algorithm of the run: `history-000-raft.edn`.
+/// the file names get the number and the algorithm of the run: `history-000-raft.edn`. If `file`
+/// names a directory, they get subdirectories instead.
 ///
 /// # Errors
 /// When no plan has a history, or `file` cannot be created.
@@ -42,8 +48,18 @@ pub(super) fn assign(
              no history; use another algorithm, or twophase with --shards",
         ));
     }
+    let is_per_key = is_directory(file);
     let directory = file.parent().filter(|parent| *parent != Path::new(""));
-    if file.is_dir() || directory.is_some_and(|directory| !directory.is_dir()) {
+    if is_per_key {
+        if plans.iter().any(|plan| plan.shards.is_some()) {
+            return Err(refusal(
+                "--history: transactions span several keys, so name a file instead of a directory",
+            ));
+        }
+        prepare_directory(file)
+            .with_context(|| format!("--history {}", file.display()))
+            .map_err(refused)?;
+    } else if directory.is_some_and(|directory| !directory.is_dir()) {
         let file = file.display();
         return Err(refusal(format!(
             "--history {file}: name a file in an existing directory"
@@ -54,17 +70,35 @@ pub(super) fn assign(
             plan.check = true;
             let file = match count {
                 1 => file.to_owned(),
+                _ if is_per_key => file.join(format!("{number:03}-{}/", plan.name)),
                 _ => numbered(file, number, &plan.name),
             };
-            probe(&file)
-                .with_context(|| format!("--history: cannot write {}", file.display()))
-                .map_err(refused)?;
+            if !is_per_key {
+                probe(&file)
+                    .with_context(|| format!("--history: cannot write {}", file.display()))
+                    .map_err(refused)?;
+            }
             plan.history = Some(file);
         } else if Baseline::named(&plan.name).is_none() && plan.repetition == 0 {
             crate::output::eshowln!("--history: {} has no history to export", plan.title());
         }
     }
     Ok(())
+}
+
+/// Whether a path names a directory, which need not exist yet.
+fn is_directory(path: &Path) -> bool {
+    path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/")
+}
+
+fn prepare_directory(directory: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(directory)?;
+    // A checker would take the files of an earlier run for part of this one.
+    anyhow::ensure!(
+        fs::read_dir(directory)?.next().is_none(),
+        "the directory is not empty; name a new one"
+    );
+    Ok(probe(&directory.join("key-0.edn"))?)
 }
 
 /// Finds an unwritable file before a long run does, and leaves an existing file unchanged.
@@ -95,16 +129,56 @@ pub(super) fn export(plan: &Plan, records: &ClientRecords) -> anyhow::Result<()>
     let Some(file) = &plan.history else {
         return Ok(());
     };
-    let calls = match plan.shards {
-        Some(_) => transactions(records.transactions().unwrap_or_default()),
-        None => registers(records.history().unwrap_or_default()),
+    let history = records.history().unwrap_or_default();
+    let written = match plan.shards {
+        Some(_) => write_file(
+            &transactions(records.transactions().unwrap_or_default()),
+            file,
+        ),
+        None if is_directory(file) => write_per_key(history, file),
+        None => write_file(&registers(history), file),
     };
-    File::create(file)
-        .and_then(|file| write(&calls, &mut BufWriter::new(file)))
+    let operations = written
         .with_context(|| format!("cannot write the history to {}", file.display()))
         .map_err(refused)?;
-    crate::output::eshowln!("history: {} ({} operations)", file.display(), calls.len());
+    crate::output::eshowln!("history: {} ({operations} operations)", file.display());
     Ok(())
+}
+
+/// Returns the number of operations.
+fn write_file(calls: &[Call], file: &Path) -> io::Result<usize> {
+    write(calls, &mut BufWriter::new(File::create(file)?))?;
+    Ok(calls.len())
+}
+
+/// Writes each key's history as that of one register. Returns the number of operations.
+fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
+    let plain =
+        |_, value: Option<usize>| value.map_or(ABSENT.to_owned(), |value| value.to_string());
+    let initial_write = || Call {
+        client: u32::MAX,
+        function: "write",
+        invoked: Time::from_nanos(0),
+        argument: ABSENT.to_owned(),
+        completion: Some((Time::from_nanos(0), ABSENT.to_owned())),
+    };
+    // At equal times, an operation would be concurrent with the initial write.
+    let later = |time: Time| Time::from_nanos(time.as_nanos() + 1);
+    let mut keys = BTreeMap::new();
+    for (key, mut call) in calls_by_key(history, plain) {
+        if call.function == "read" {
+            "nil".clone_into(&mut call.argument);
+        }
+        call.invoked = later(call.invoked);
+        call.completion = call.completion.map(|(time, value)| (later(time), value));
+        let calls = keys.entry(key).or_insert_with(|| vec![initial_write()]);
+        calls.push(call);
+    }
+    fs::create_dir_all(directory)?;
+    for (key, calls) in keys {
+        write_file(&calls, &directory.join(format!("key-{key}.edn")))?;
+    }
+    Ok(history.len())
 }
 
 /// One operation, with its values as EDN text.
@@ -129,6 +203,15 @@ impl<'a> Numbers<'a> {
 }
 
 fn registers(history: &[Entry]) -> Vec<Call> {
+    let calls = calls_by_key(history, |key, value| match value {
+        Some(value) => format!("[{key} {value}]"),
+        None => format!("[{key} nil]"),
+    });
+    calls.into_iter().map(|(_, call)| call).collect()
+}
+
+/// Each operation with the number of its key. `edn` formats the numbers of a key and a value.
+fn calls_by_key(history: &[Entry], edn: fn(usize, Option<usize>) -> String) -> Vec<(usize, Call)> {
     let (mut keys, mut values) = (Numbers::default(), Numbers::default());
     let mut calls = Vec::with_capacity(history.len());
     for entry in history {
@@ -137,23 +220,20 @@ fn registers(history: &[Entry]) -> Vec<Call> {
             kv::Operation::Put { key, value } => ("write", keys.of(key), Some(values.of(value))),
             other => unreachable!("the load only reads and writes: {other:?}"),
         };
-        let pair = |value: Option<usize>| match value {
-            Some(value) => format!("[{key} {value}]"),
-            None => format!("[{key} nil]"),
-        };
         let result = entry.outcome.as_ref().map(|outcome| match outcome {
             kv::Outcome::Value { version, value, .. } if *version != Version::ZERO => {
-                pair(Some(values.of(value)))
+                edn(key, Some(values.of(value)))
             }
-            _ => pair(written),
+            _ => edn(key, written),
         });
-        calls.push(Call {
+        let call = Call {
             client: entry.client,
             function,
             invoked: entry.invoked,
-            argument: pair(written),
+            argument: edn(key, written),
             completion: entry.returned.zip(result),
-        });
+        };
+        calls.push((key, call));
     }
     calls
 }
@@ -289,6 +369,44 @@ mod tests {
                 "{:index 5, :time 6, :type :info, :process 0, :f :write, :value [0 0]}",
             ]
         );
+    }
+
+    #[test]
+    fn a_directory_gets_one_plain_register_per_key() {
+        let entry = |operation, outcome: Option<kv::Outcome>| Entry {
+            client: 7,
+            invoked: Time::from_nanos(0),
+            returned: outcome.as_ref().map(|_| Time::from_nanos(4)),
+            operation,
+            outcome,
+        };
+        let absent = kv::Outcome::Value {
+            position: 0,
+            version: Version::ZERO,
+            value: Bytes::new(),
+        };
+        let (key, value) = ("b".into(), "v".into());
+        let history = [
+            entry(kv::Operation::Get { key: "a".into() }, Some(absent)),
+            entry(kv::Operation::Put { key, value }, None),
+        ];
+        let parent = tempfile::tempdir().expect("a directory");
+        let directory = parent.path().join("keys/");
+        assert!(is_directory(&directory));
+        prepare_directory(&directory).expect("it is new");
+        write_per_key(&history, &directory).expect("it is writable");
+        let read = |name| fs::read_to_string(directory.join(name)).expect("it was written");
+        assert_eq!(
+            read("key-0.edn").lines().collect::<Vec<_>>(),
+            [
+                "{:index 0, :time 0, :type :invoke, :process 0, :f :write, :value -1}",
+                "{:index 1, :time 0, :type :ok, :process 0, :f :write, :value -1}",
+                "{:index 2, :time 1, :type :invoke, :process 1, :f :read, :value nil}",
+                "{:index 3, :time 5, :type :ok, :process 1, :f :read, :value -1}",
+            ]
+        );
+        assert!(read("key-1.edn").ends_with(":type :info, :process 1, :f :write, :value 0}\n"));
+        prepare_directory(&directory).expect_err("it holds an earlier history");
     }
 
     #[test]
