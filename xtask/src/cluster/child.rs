@@ -28,6 +28,8 @@ use tokio::{
 const TAIL_LINES: usize = 3;
 /// How long to wait for a remote machine to report that a killed process has exited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that keeps working while it starts gets at most this many timeouts.
+const START_TIMEOUTS_MAX: u32 = 90;
 
 /// The messages of a node to this process.
 type Output = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
@@ -122,16 +124,10 @@ impl Child {
     /// Waits until the node reports its address.
     ///
     /// # Errors
-    /// If the node exits, or reports nothing within `timeout`. Includes the tail of its standard
+    /// If the node exits, or makes no progress for `timeout`. Includes the tail of its standard
     /// error.
     pub(crate) async fn ready(&mut self, timeout: Duration) -> anyhow::Result<NodeAddress> {
-        let line = match time::timeout(timeout, self.stdout.next_line()).await {
-            Ok(line) => line?,
-            Err(_) => {
-                return Err(self
-                    .error_with_log(&format!("was not ready within {} s", timeout.as_secs_f32())));
-            }
-        };
+        let line = self.first_line(timeout).await?;
         let Some(line) = line else {
             // The output closes shortly before the process exits.
             let status = time::timeout(Duration::from_secs(5), self.process.wait()).await;
@@ -145,6 +141,29 @@ impl Child {
             bail!("node {} says that it is node {}", self.node, ready.node);
         }
         Ok(ready)
+    }
+
+    /// Waits for the first message. Many groups, a long log or a slow disk can take minutes, so the
+    /// wait continues while the process uses CPU time.
+    async fn first_line(&mut self, timeout: Duration) -> anyhow::Result<Option<String>> {
+        let mut cpu_before = Duration::ZERO;
+        for periods in 1..=START_TIMEOUTS_MAX {
+            if let Ok(line) = time::timeout(timeout, self.stdout.next_line()).await {
+                return Ok(line?);
+            }
+            match self.usage().await {
+                Ok(usage) if periods == 1 || usage.cpu > cpu_before => cpu_before = usage.cpu,
+                _ => {
+                    let seconds = timeout.as_secs_f32();
+                    let stalled = format!("is not ready, and showed no progress for {seconds} s");
+                    return Err(self.error_with_log(&stalled));
+                }
+            }
+            let seconds = (periods * timeout).as_secs();
+            crate::output::eshowln!("node {} is still starting after {seconds} s", self.node);
+        }
+        let seconds = (START_TIMEOUTS_MAX * timeout).as_secs();
+        Err(self.error_with_log(&format!("was not ready within {seconds} s")))
     }
 
     /// Sends the node the addresses of all nodes.
@@ -370,8 +389,35 @@ mod tests {
             .ready(Duration::from_millis(20))
             .await
             .expect_err("it says nothing");
-        assert_eq!(error.to_string(), "node 2 was not ready within 0.02 s");
+        assert_eq!(
+            error.to_string(),
+            "node 2 is not ready, and showed no progress for 0.02 s"
+        );
         child.kill().await;
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_node_that_keeps_working_is_awaited_beyond_the_timeout() {
+        let body = format!("until [ -e \"$0.done\" ]; do :; done; {READY}");
+        let script = Script::new("slow", &body);
+        let mut child = script.start();
+        let pid = child.pid().expect("it runs here");
+        let cpu = async || proc::usage(pid).await.expect("it runs").cpu;
+        time::pause();
+        let work = async {
+            for _ in 0..5 {
+                let before = cpu().await;
+                while cpu().await == before {
+                    std::thread::sleep(Duration::from_millis(2));
+                }
+                time::advance(TIMEOUT).await;
+            }
+            time::resume();
+            fs::write(script.directory.path().join("program.done"), "").expect("it is writable");
+        };
+        let (ready, ()) = tokio::join!(biased; child.ready(TIMEOUT), work);
+        assert_eq!(ready.expect("it is ready in the end").node, 2);
     }
 
     #[tokio::test]
