@@ -4,6 +4,7 @@
 mod connected;
 mod distance;
 mod joining;
+mod reachable;
 mod stopped;
 
 use super::{
@@ -35,7 +36,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// Timeout for a node to become ready.
+/// How long a starting node may make no progress.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a graceful shutdown, in addition to the slack of the links. A node's own waits for a
 /// successor, calls in flight and its connections add up to 4.5 s and six round trips. After a
@@ -119,6 +120,7 @@ impl Nodes {
         }
         nodes.introduce().await?;
         if !hosts.is_here() {
+            nodes.check_reachable().await?;
             nodes.measure_distances().await;
         }
         Ok(nodes)

@@ -26,7 +26,12 @@ use consensus_core::{
 use rustix::process::Signal;
 use shell::Shell;
 use ssh::Ssh;
-use std::{fs, net::IpAddr, path::Path, sync::Arc};
+use std::{
+    fs,
+    net::IpAddr,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
 
 /// The placement in reports when nodes and clients share one machine.
 pub(crate) const SAME_HOST: &str = "same host";
@@ -46,6 +51,8 @@ pub(crate) struct Host {
     /// This command's directory on the machine. It is removed when the shell exits.
     base: String,
     program: String,
+    /// Whether the first node there responded to UDP from this machine.
+    pub(super) first_probe_succeeded: OnceLock<bool>,
 }
 
 impl Hosts {
@@ -157,6 +164,7 @@ impl Host {
             shell,
             system,
             base,
+            first_probe_succeeded: OnceLock::new(),
         };
         host.prepare().await?;
         Ok(host)

@@ -1,0 +1,112 @@
+//! Checks that UDP from this machine reaches remote nodes. A bastion or a cloud firewall often
+//! passes only ssh.
+
+use super::Nodes;
+use anyhow::{Context as _, bail};
+use consensus_core::NodeId;
+use futures_util::future::try_join_all;
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+use tokio::{net::UdpSocket, time::timeout};
+
+/// Time limit for a response to any probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between probes, which may be lost.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Nodes {
+    /// Waits until every remote node has responded to a datagram.
+    ///
+    /// # Errors
+    /// Names the first node that has not, and the remedy.
+    pub(super) async fn check_reachable(&mut self) -> anyhow::Result<()> {
+        let probes = self.addresses.iter();
+        let probes = probes.map(|(node, address)| self.probe(*node, *address));
+        let Err(error) = try_join_all(probes).await else {
+            return Ok(());
+        };
+        Err(self.unexpected_exit().unwrap_or(error))
+    }
+
+    async fn probe(&self, node: NodeId, address: SocketAddr) -> anyhow::Result<()> {
+        let Some(host) = self.hosts.of(node) else {
+            return Ok(());
+        };
+        // Do not spend the whole time limit in every run on a host that never responded.
+        let limit = match host.first_probe_succeeded.get() {
+            Some(false) => PROBE_TIMEOUT / 10,
+            _ => PROBE_TIMEOUT,
+        };
+        let responds = responds(address, limit + self.slack)
+            .await
+            .with_context(|| {
+                format!(
+                    "cannot send UDP to node {node} at {address}; check the route and the firewall"
+                )
+            })?;
+        host.first_probe_succeeded.get_or_init(|| responds);
+        if !responds {
+            bail!(
+                "node {node} listens at {address}, but does not respond to UDP from this machine; \
+                 allow all UDP ports in the firewall, or run this command inside the nodes' network"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Whether a QUIC endpoint at `address` responds within `limit`.
+///
+/// The probe has a reserved version, to which an endpoint responds with the versions that it
+/// supports (RFC 9000, section 6). That needs neither certificates nor a protocol that is ready, so
+/// their failures are not blamed on the network.
+async fn responds(address: SocketAddr, limit: Duration) -> io::Result<bool> {
+    let local: IpAddr = match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((local, 0)).await?;
+    // A long header, the version and a connection ID of 8 bytes, padded to the minimum size.
+    let mut probe = [0; 1200];
+    probe[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
+    let mut response = [0; 1200];
+    for _ in 0..limit.as_millis() / PROBE_INTERVAL.as_millis() {
+        socket.send_to(&probe, address).await?;
+        if let Ok(received) = timeout(PROBE_INTERVAL, socket.recv_from(&mut response)).await
+            && received?.1.port() == address.port()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_port_that_drops_datagrams_is_diagnosed_within_fifteen_seconds() {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let (address, start) = (silent.local_addr().expect("it is bound"), Instant::now());
+        assert!(!responds(address, PROBE_TIMEOUT).await.expect("it is sent"));
+        assert!(start.elapsed() < Duration::from_secs(15));
+    }
+
+    #[tokio::test]
+    async fn a_lost_probe_is_repeated() {
+        let lossy = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let address = lossy.local_addr().expect("it is bound");
+        tokio::spawn(async move {
+            let mut buffer = [0; 1200];
+            lossy.recv_from(&mut buffer).await?;
+            let (_, sender) = lossy.recv_from(&mut buffer).await?;
+            lossy.send_to(b"versions", sender).await
+        });
+        assert!(responds(address, PROBE_TIMEOUT).await.expect("it is sent"));
+    }
+}
