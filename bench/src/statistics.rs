@@ -2,7 +2,10 @@
 //!
 //! Repeated runs are few and not normally distributed, so medians are compared and their uncertainty is
 //! estimated by resampling: the percentile bootstrap of \[Efron79\]. With fewer than about six runs it claims
-//! more certainty than it has, so every interval is shown with the number of runs.
+//! more certainty than it has, so every interval is shown with the number of runs. Ranks and regressions
+//! are therefore decided with Student's t distribution instead.
+
+pub(crate) mod student;
 
 use rand::RngExt;
 use rand_pcg::Pcg64;

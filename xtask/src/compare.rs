@@ -5,7 +5,7 @@ use crate::{
     flags::CompareFlags,
 };
 use bench::report::{
-    compare::Comparison,
+    compare::Diff,
     flags_of,
     model::{Report, Run},
 };
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     let first = Report::read(&flags.first).map_err(refused)?;
     let second = Report::read(&flags.second).map_err(refused)?;
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     crate::output::show!("{}", comparison.render());
     let regions = [&first, &second].map(Report::region_lines);
     crate::output::show!("{}", regions[0]);
@@ -24,7 +24,7 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     }
     warn(&first, &second);
     let spoilt = match flags.fail_above {
-        Some(_) => Comparison::invalidated(&first, &second),
+        Some(_) => Diff::invalidated(&first, &second),
         None => Vec::new(),
     };
     // A run that has become invalid also leaves nothing to compare, but that is a result.
@@ -49,12 +49,17 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     }
     for worse in comparison.worse_by(percent / 100.0) {
         status = FAILED;
-        let (what, metric, loss) = (&worse.what, worse.metric, 100.0 * worse.loss);
-        if loss.is_infinite() {
-            crate::output::eshowln!("FAILED {what}: service did not come back before the end");
-        } else {
-            crate::output::eshowln!("FAILED {what}: {metric} is {loss:.1} % worse");
-        }
+        crate::output::eshowln!("FAILED {}", worse.describe());
+    }
+    for row in &comparison.missing {
+        status = FAILED;
+        crate::output::eshowln!("FAILED {row}: missing from the second report");
+    }
+    let unresolved = comparison.unresolved(percent / 100.0).count();
+    if unresolved > 0 {
+        crate::output::eshowln!(
+            "not resolved: {unresolved} of the figures appear over {percent} % worse, which may be noise; a higher --repeat can decide"
+        );
     }
     Ok(status)
 }

@@ -502,6 +502,12 @@ fn compare_fails_only_for_regressions() {
     assert_eq!(judged(&first, &first).status.code(), Some(0));
     assert_eq!(judged(&second, &first).status.code(), Some(0));
     assert_eq!(xtask(&["compare", &first, &second]).status.code(), Some(0));
+    report["runs"][0]["algorithm"] = "paxos".into();
+    let more = format!("{second}/more.json");
+    fs::write(&more, report.to_string()).expect("there is room");
+    let missing = judged(&more, &second);
+    assert_eq!(missing.status.code(), Some(1));
+    assert!(text(&missing.stderr).contains("missing from the second report"));
     assert_eq!(judged(&first, "/nowhere").status.code(), Some(2));
 }
 

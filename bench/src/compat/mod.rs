@@ -4,6 +4,7 @@
 // The conversions must keep compiling when the model gains fields.
 #![allow(clippy::needless_update)]
 
+pub(crate) mod compare;
 mod fault;
 pub(crate) mod render;
 mod report;

@@ -1,25 +1,6 @@
-//! The released functions that render and compare reports.
+//! The released functions that render reports.
 
 use super::json::Report;
-use crate::report::compare::Comparison;
-
-impl Comparison {
-    /// Compares `second` with `first`.
-    #[must_use]
-    #[deprecated(note = "use `report::compare::Comparison::between`")]
-    #[inline]
-    pub fn new(first: &Report, second: &Report) -> Self {
-        Self::between(&first.to_model(), &second.to_model())
-    }
-
-    /// Regressions that no figure captures.
-    #[must_use]
-    #[deprecated(note = "use `report::compare::Comparison::invalidated`")]
-    #[inline]
-    pub fn spoilt(first: &Report, second: &Report) -> Vec<String> {
-        Self::invalidated(&first.to_model(), &second.to_model())
-    }
-}
 
 pub(crate) mod table {
     use crate::compat::json::{Report, Run};

@@ -89,6 +89,27 @@ fn values_stored_in_strings_become_fields_and_convert_back() {
 }
 
 #[test]
+fn released_comparison_fails_only_for_our_algorithms() {
+    for (algorithm, regressions) in [("raft", 1), ("echo", 0), ("etcd", 0)] {
+        let [first, second] = [10_000.0, 5_000.0].map(|throughput_ops| {
+            let run = Run {
+                algorithm: algorithm.into(),
+                throughput_ops,
+                ..sample()
+            };
+            Report::from(model::Report::new(
+                String::new(),
+                model::Environment::default(),
+                vec![run.into()],
+            ))
+        });
+        let comparison = crate::report::compare::Comparison::new(&first, &second);
+        assert_eq!(comparison.worse_by(0.05).count(), regressions);
+        assert!(comparison.render().contains("worse"));
+    }
+}
+
+#[test]
 fn conversion_preserves_the_load() {
     assert_eq!(sample().to_model().load.version, 1);
     assert_eq!(

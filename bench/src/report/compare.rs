@@ -3,20 +3,24 @@
 mod metric;
 mod searched;
 
+#[allow(deprecated)]
+pub use crate::compat::compare::{Comparison, Difference};
+
 use super::{
     group::{Group, groups, is_same},
-    model::Report,
+    layout::Layout,
+    model::{Report, Run},
     table::setting,
 };
 use crate::{
     baseline::Baseline,
-    statistics::{self, Estimate},
+    statistics::{self, Estimate, student},
 };
-use comfy_table::{Cell, CellAlignment, Table, presets};
-use metric::{METRICS, Metric};
+use metric::{METRICS, Metric, THROUGHPUT};
 
-/// The confidence level of the intervals. It is high because many metrics are compared together.
-const CONFIDENCE: f64 = 0.99;
+/// The probability that any interval of a comparison misses its true ratio. Half of the misses
+/// are on the worse side, so at most 5 % of the comparisons without a change fail.
+const ALPHA: f64 = 0.1;
 /// Relative differences below this threshold are ignored.
 const NEGLIGIBLE: f64 = 0.02;
 /// With fewer repetitions on either side, the variance between runs is unknown. The interval is
@@ -43,13 +47,15 @@ pub enum Call {
 
 /// One metric that both reports measured.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Difference {
+#[non_exhaustive]
+pub struct Change {
     /// The algorithm and its settings.
     pub what: String,
     /// Name of the metric.
     pub metric: &'static str,
-    /// The second report's median divided by the first's: of the runs, or of their per-second
-    /// samples if those agree. Infinite for an outage that did not end.
+    /// The second report's figure divided by the first's. With five repetitions it is the ratio of
+    /// the geometric means, otherwise of the medians. Infinite for an outage that did not end, and
+    /// for a figure that was zero.
     pub ratio: Estimate,
     /// Repetitions that measured it, in the first and in the second report.
     pub repetitions: (usize, usize),
@@ -60,9 +66,12 @@ pub struct Difference {
     pub call: Call,
     /// The relative regression: 0.1 is 10 % worse, and a negative value is an improvement.
     pub loss: f64,
+    pub(crate) subject: Subject,
+    /// The figure in the first and in the second report, with its unit.
+    pub(crate) medians: Option<[String; 2]>,
 }
 
-impl Difference {
+impl Change {
     /// Whether the verdict is based only on the size of the difference, without support from an
     /// interval. This happens if only a few seconds of a run are much worse, or if all runs but one
     /// are.
@@ -71,17 +80,50 @@ impl Difference {
         self.call != Call::Open && side(&self.ratio).is_none()
     }
 
-    /// The name of the algorithm or baseline.
-    fn name(&self) -> &str {
-        // Every title starts with the algorithm's name.
-        let end = self.what.find(',').unwrap_or(self.what.len());
-        &self.what[..end]
+    /// Whether one of our algorithms lost more than `share`, with this verdict.
+    pub(crate) fn exceeds(&self, share: f64, call: Call) -> bool {
+        self.subject == Subject::Algorithm && self.call == call && self.loss > share
+    }
+
+    /// The loss in words: `raft, …: p99 is 12.0 % worse`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let Self {
+            what, metric, loss, ..
+        } = self;
+        match &self.medians {
+            Some([was, is]) if loss.is_infinite() => {
+                format!("{what}: {metric} went from {was} to {is}")
+            }
+            _ => format!("{what}: {metric} is {:.1} % worse", 100.0 * loss),
+        }
     }
 }
 
-/// Whether this is one of our algorithms, and not a baseline or another system measured by `peers`.
-fn is_ours(name: &str) -> bool {
-    Baseline::named(name).is_none() && name != "etcd"
+/// What a row measured. Only our algorithms can fail a comparison: the others measure the machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Subject {
+    Algorithm,
+    Baseline(Baseline),
+    ThirdParty,
+}
+
+impl Subject {
+    fn of(run: &Run) -> Self {
+        match Baseline::named(&run.algorithm) {
+            Some(baseline) => Self::Baseline(baseline),
+            None if run.system.is_some() => Self::ThirdParty,
+            None => Self::Algorithm,
+        }
+    }
+}
+
+fn is_ours(group: &Group<'_>) -> bool {
+    Subject::of(group.first()) == Subject::Algorithm
+}
+
+fn title(group: &Group<'_>) -> String {
+    format!("{}, {}", group.first().title(), setting(group.first()))
 }
 
 /// The side of 1 on which a ratio certainly lies, if its interval shows that.
@@ -109,26 +151,36 @@ impl Side {
 
 /// A whole comparison.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Comparison {
+#[non_exhaustive]
+pub struct Diff {
     /// In the order of the first report.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<Change>,
     /// The results that could not be compared, each with the reason.
     pub left_out: Vec<String>,
+    /// The rows of our algorithms that only the first report has.
+    pub missing: Vec<String>,
 }
 
-impl Comparison {
+impl Diff {
     /// Compares `second` with `first`.
     #[must_use]
     pub fn between(first: &Report, second: &Report) -> Self {
         let (ours, theirs) = (groups(first), groups(second));
         let mut comparison = Self::default();
+        let mut pairs = Vec::new();
         for a in &ours {
-            let what = format!("{}, {}", a.first().title(), setting(a.first()));
+            let what = title(a);
             let same = theirs.iter().find(|b| is_same(a.first(), b.first()));
             match same {
-                None => comparison
-                    .left_out
-                    .push(format!("{what}: only in the first")),
+                None => {
+                    comparison
+                        .left_out
+                        .push(format!("{what}: {}", why_unmatched(a.first(), &theirs)));
+                    // The shares of a searched rate depend on the search, which is judged itself.
+                    if is_ours(a) && a.first().share.is_none() {
+                        comparison.missing.push(what);
+                    }
+                }
                 Some(b) if [a, b].iter().any(|g| !g.is_valid() || !g.is_safe()) => comparison
                     .left_out
                     .push(format!("{what}: a run is invalid or broke a property")),
@@ -139,19 +191,27 @@ impl Comparison {
                         comparison.left_out.push(line);
                     }
                 }
-                Some(b) => {
-                    for metric in &METRICS {
-                        match difference(&what, metric, a, b) {
-                            Ok(found) => comparison.differences.extend(found),
-                            Err(why) => {
-                                let left_out = format!("{what}, {}: {why}", metric.name);
-                                comparison.left_out.push(left_out);
-                            }
-                        }
-                    }
+                Some(b) => pairs.push((a, b)),
+            }
+        }
+        let judged: Vec<_> = pairs.iter().copied().filter(|(a, _)| is_ours(a)).collect();
+        let rounds = round_means(&judged);
+        let rows =
+            (judged.len() + usize::from(rounds.is_some()) + searched::count(first, second)).max(1);
+        for (a, b) in pairs {
+            let what = title(a);
+            for metric in &METRICS {
+                match difference(&what, metric, a, b, rows) {
+                    Ok(found) => comparison.differences.extend(found),
+                    Err(why) => comparison
+                        .left_out
+                        .push(format!("{what}, {}: {why}", metric.name)),
                 }
             }
         }
+        comparison
+            .differences
+            .extend(rounds.and_then(|[before, after]| overall(&before, &after, rows)));
         for b in &theirs {
             if !ours.iter().any(|a| is_same(a.first(), b.first())) {
                 let (run, setting) = (b.first(), setting(b.first()));
@@ -159,10 +219,10 @@ impl Comparison {
                 comparison.left_out.push(left_out);
             }
         }
-        searched::compare(first, second, &mut comparison);
+        searched::compare(first, second, THROUGHPUT.alpha(rows), &mut comparison);
         // Baselines measure the machine. On their own, a "better" would be mistaken for a result
         // about the algorithms.
-        let is_baseline = |difference: &Difference| Baseline::named(difference.name()).is_some();
+        let is_baseline = |difference: &Change| matches!(difference.subject, Subject::Baseline(_));
         let mut runs = first.runs.iter().chain(&second.runs);
         if !comparison.is_empty()
             && comparison.differences.iter().all(is_baseline)
@@ -188,7 +248,7 @@ impl Comparison {
     #[must_use]
     pub fn invalidated(first: &Report, second: &Report) -> Vec<String> {
         let (ours, theirs) = (groups(first), groups(second));
-        let compared = theirs.iter().filter(|b| is_ours(&b.first().algorithm));
+        let compared = theirs.iter().filter(|b| is_ours(b));
         let spoilt = compared.filter(|b| {
             let was_better = |a: &&Group<'_>| match b.is_safe() {
                 true => !b.is_valid() && a.is_valid() && a.is_safe(),
@@ -198,31 +258,35 @@ impl Comparison {
             let mut before = ours.iter().filter(was_better);
             before.any(|a| is_same(a.first(), b.first()))
         });
-        let named = |group: &Group<'_>| {
-            let run = group.first();
-            format!("{}, {}: {}", run.title(), setting(run), reason(group))
-        };
+        let named = |group: &Group<'_>| format!("{}: {}", title(group), reason(group));
         let lost = searched::lost_rates(first, second);
         spoilt.map(named).chain(lost).collect()
     }
 
     /// The differences that are certainly worse by more than `share`, such as 0.05. Baselines and
     /// other systems are ignored, because they measure the machine.
-    pub fn worse_by(&self, share: f64) -> impl Iterator<Item = &Difference> {
+    pub fn worse_by(&self, share: f64) -> impl Iterator<Item = &Change> {
         self.differences
             .iter()
-            .filter(move |difference| difference.call == Call::Worse && difference.loss > share)
-            .filter(|difference| is_ours(difference.name()))
+            .filter(move |change| change.exceeds(share, Call::Worse))
+    }
+
+    /// The differences that appear worse by more than `share`, but may be noise.
+    pub fn unresolved(&self, share: f64) -> impl Iterator<Item = &Change> {
+        self.differences
+            .iter()
+            .filter(move |change| change.exceeds(share, Call::Open))
     }
 
     /// The baselines that are better or worse than before.
     fn changed_baselines(&self) -> Vec<&str> {
         let mut names = Vec::new();
         for difference in &self.differences {
-            let name = difference.name();
-            let is_new = Baseline::named(name).is_some() && !names.contains(&name);
-            if difference.call != Call::Open && is_new {
-                names.push(name);
+            if let Subject::Baseline(baseline) = difference.subject
+                && difference.call != Call::Open
+                && !names.contains(&baseline.name())
+            {
+                names.push(baseline.name());
             }
         }
         names
@@ -231,48 +295,31 @@ impl Comparison {
     /// The comparison as a table for a terminal.
     #[must_use]
     pub fn render(&self) -> String {
-        let mut table = Table::new();
-        table.load_style(presets::UTF8_BORDERS_ONLY);
-        table.set_header([
-            "what",
-            "metric",
-            "second ÷ first",
-            "99 % interval within a session",
-            "runs",
-            "",
-        ]);
-        let mut before = "";
-        for difference in &self.differences {
-            let same = difference.what == before;
-            before = &difference.what;
-            let interval = match difference.ratio.interval {
-                None => "–".to_owned(),
-                Some((low, high)) => {
-                    let star = if difference.by_second { " *" } else { "" };
-                    format!("{low:.3} – {high:.3}{star}")
-                }
-            };
-            let call = match difference.call {
-                Call::Worse => "worse",
-                Call::Better => "better",
-                Call::Open => "",
-            };
-            let dagger = if difference.is_by_size() { " †" } else { "" };
-            let (a, b) = difference.repetitions;
-            table.add_row([
-                Cell::new(if same { "" } else { &difference.what }),
-                Cell::new(difference.metric),
-                Cell::new(format!("{:.3}", difference.ratio.value))
-                    .set_alignment(CellAlignment::Right),
-                Cell::new(interval).set_alignment(CellAlignment::Right),
-                Cell::new(format!("{a}, {b}")),
-                Cell::new(format!("{call}{dagger}")),
-            ]);
+        let mut text = String::new();
+        for changes in self.differences.chunk_by(|a, b| a.what == b.what) {
+            let header = [
+                "metric",
+                "first",
+                "second",
+                "second ÷ first",
+                "interval",
+                "runs",
+                "verdict",
+            ];
+            let table = Layout::new(
+                header.map(String::from).into(),
+                1,
+                changes.iter().map(cells).collect(),
+            );
+            text.push_str(&format!("{}\n{}", changes[0].what, table.render()));
         }
-        let mut text = match self.is_empty() {
-            true => String::new(),
-            false => format!("{table}\n"),
-        };
+        if self
+            .differences
+            .iter()
+            .any(|change| change.ratio.interval.is_some() && !change.by_second)
+        {
+            text.push_str("intervals: 90 % for all figures together; they do not cover a change of the machine between the reports\n");
+        }
         if self
             .differences
             .iter()
@@ -283,7 +330,7 @@ impl Comparison {
                  differences count; --repeat 5 shows smaller ones\n",
             );
         }
-        if self.differences.iter().any(Difference::is_by_size) {
+        if self.differences.iter().any(Change::is_by_size) {
             text.push_str(
                 "† by the whole runs: a difference of this size counts although the interval does not show it, as \
                  after a stall\n",
@@ -302,6 +349,95 @@ impl Comparison {
         }
         text
     }
+}
+
+/// A row of the table.
+fn cells(change: &Change) -> Vec<String> {
+    let Change {
+        ratio,
+        repetitions: (before, after),
+        ..
+    } = change;
+    let star = if change.by_second { " *" } else { "" };
+    let interval = ratio
+        .interval
+        .map(|(low, high)| format!("{low:.3} – {high:.3}{star}"));
+    let is_unchanged =
+        !change.by_second && ratio.is_above(1.0 - NEGLIGIBLE) && ratio.is_below(1.0 + NEGLIGIBLE);
+    let call = match change.call {
+        Call::Worse => "worse",
+        Call::Better => "better",
+        Call::Open if is_unchanged => "unchanged",
+        Call::Open => "not resolved",
+    };
+    let dagger = if change.is_by_size() { " †" } else { "" };
+    let [was, is] = change.medians.clone().unwrap_or_default();
+    vec![
+        change.metric.to_owned(),
+        was,
+        is,
+        format!("{:.3}", ratio.value),
+        interval.unwrap_or_else(|| "–".to_owned()),
+        format!("{before}, {after}"),
+        format!("{call}{dagger}"),
+    ]
+}
+
+/// Why a run of the first report has no counterpart among the groups of the second.
+fn why_unmatched(run: &Run, others: &[Group<'_>]) -> String {
+    let differs_in_load = |other: &&Run| {
+        is_same(
+            &Run {
+                load: other.load.clone(),
+                ..run.clone()
+            },
+            other,
+        )
+    };
+    match others.iter().map(Group::first).find(differs_in_load) {
+        Some(other) => format!(
+            "the loads differ ({}); measure both with the same load",
+            run.load.differences(&other.load).join(", ")
+        ),
+        None => "only in the first".to_owned(),
+    }
+}
+
+/// For both reports, the geometric mean of all throughputs in each round. A round is one sample,
+/// because its runs share the state of the machine. None without several rows of equal length.
+fn round_means(pairs: &[(&Group<'_>, &Group<'_>)]) -> Option<[Vec<f64>; 2]> {
+    let means = |groups: Vec<&Group<'_>>| {
+        let rounds = groups.get(1)?.runs.len();
+        let mean = |round: usize| {
+            let logs = groups
+                .iter()
+                .map(|group| group.runs[round].throughput_ops.ln());
+            (logs.sum::<f64>() / groups.len() as f64).exp()
+        };
+        let is_complete = groups.iter().all(|group| group.runs.len() == rounds);
+        (is_complete && rounds >= REPETITIONS).then(|| (0..rounds).map(mean).collect())
+    };
+    let (before, after) = pairs.iter().copied().unzip();
+    Some([means(before)?, means(after)?])
+}
+
+/// The change of the [`round_means`]. It resolves a loss in shared code that is within the noise of
+/// each single row.
+fn overall(before: &[f64], after: &[f64], rows: usize) -> Option<Change> {
+    let ratio = student::ratio(after, before, THROUGHPUT.alpha(rows))?;
+    Some(Change {
+        what: "all algorithms, geometric mean".to_owned(),
+        metric: THROUGHPUT.name,
+        ratio,
+        repetitions: (before.len(), after.len()),
+        by_second: false,
+        call: THROUGHPUT.call(side(&ratio)),
+        loss: 1.0 - ratio.value,
+        subject: Subject::Algorithm,
+        medians: Some(
+            [statistics::median(before)?, statistics::median(after)?].map(THROUGHPUT.format),
+        ),
+    })
 }
 
 /// Whether all runs of both groups had the same rate. Runs at a fraction of a searched rate may
@@ -325,30 +461,37 @@ fn reason(group: &Group<'_>) -> String {
 }
 
 /// Returns `None` if the metric is zero in both reports, such as syncs in memory, or if service
-/// resumed in neither.
+/// resumed in neither. `rows` is the number of rows that the comparison judges.
 fn difference(
     what: &str,
     metric: &Metric,
     a: &Group<'_>,
     b: &Group<'_>,
-) -> Result<Option<Difference>, String> {
+    rows: usize,
+) -> Result<Option<Change>, String> {
     let (before, after) = (a.samples(metric.of), b.samples(metric.of));
     let medians = [&before, &after].map(|samples| statistics::median(samples));
+    let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
     let (was, is) = match medians {
         [None, None] => return Err("measured in neither".to_owned()),
         [None, _] => return Err("not measured in the first".to_owned()),
         [_, None] => return Err("not measured in the second".to_owned()),
-        [Some(0.0), Some(0.0)] => return Ok(None),
-        [Some(0.0), Some(now)] => return Err(format!("0 in the first, {now} in the second")),
+        // Failures in a minority of the runs leave the medians at zero, and must still be shown.
+        [Some(0.0), Some(0.0)] => (mean(&before), mean(&after)),
         [Some(was), Some(is)] => (was, is),
     };
-    let ratio = statistics::ratio(&after, &before, CONFIDENCE, SEED);
-    let Some(mut ratio) = ratio.filter(|ratio| !ratio.value.is_nan()) else {
+    let whole = is / was;
+    if whole.is_nan() {
         return Ok(None);
+    }
+    let mut ratio = Estimate {
+        value: whole,
+        interval: None,
     };
-    let whole = ratio.value;
     let repeated = before.len() >= REPETITIONS && after.len() >= REPETITIONS;
-    if !repeated {
+    if repeated {
+        ratio = student::ratio(&after, &before, metric.alpha(rows)).unwrap_or(ratio);
+    } else {
         // An interval resampled from two or three medians would claim too much certainty.
         let seconds = metric.ratio_of_seconds(a, b);
         ratio.interval = seconds.and_then(|seconds| seconds.interval);
@@ -360,27 +503,23 @@ fn difference(
             ratio.value = seconds.value;
         }
     }
-    let certain = side(&ratio).filter(|_| repeated);
+    let certain = side(&ratio).filter(|_| repeated && (is - was).abs() > metric.negligible);
     let side = certain.or_else(|| {
         let side = Side::of(was, is);
-        let large = metric.is_large(was, is)
+        let large = metric.is_large(was, is, if repeated { 1 } else { rows })
             && (!repeated || metric.is_mostly_large(&before, &after, side));
         large.then(|| {
             ratio.value = whole;
             side
         })
     });
-    let call = match side {
-        None => Call::Open,
-        Some(side) if (side == Side::More) == metric.gain => Call::Better,
-        Some(_) => Call::Worse,
-    };
+    let call = metric.call(side);
     let loss = if metric.gain {
         1.0 - ratio.value
     } else {
         ratio.value - 1.0
     };
-    Ok(Some(Difference {
+    Ok(Some(Change {
         what: what.to_owned(),
         metric: metric.name,
         ratio,
@@ -388,6 +527,8 @@ fn difference(
         by_second: !repeated && ratio.interval.is_some(),
         call,
         loss,
+        subject: Subject::of(a.first()),
+        medians: Some([was, is].map(metric.format)),
     }))
 }
 

@@ -82,6 +82,8 @@ pub(super) struct Group<'a> {
     /// The rank, from 1, among valid groups that did the same work. Groups within the noise share a
     /// rank. `None` at a fraction of a searched rate, where the search is ranked instead.
     pub(super) rank: Option<usize>,
+    /// The number of pairs of groups that its ranking tests.
+    tests: usize,
 }
 
 impl Group<'_> {
@@ -281,6 +283,7 @@ pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
                     workload: workload.unwrap_or(groups.len()),
                     ignores_reads: false,
                     rank: None,
+                    tests: 1,
                 });
             }
         }
@@ -307,7 +310,7 @@ pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
 pub(super) fn sorted<'a>(groups: &'a [Group<'a>]) -> Vec<&'a Group<'a>> {
     let mut sorted: Vec<_> = groups.iter().collect();
     sorted.sort_by(|a, b| {
-        let key = |group: &Group<'_>| (group.cohort(), group.rank.is_none());
+        let key = |group: &Group<'_>| (group.cohort(), group.rank.unwrap_or(usize::MAX));
         let is_shown = a.is_safe() && b.is_safe() && !a.first().is_baseline();
         let by_score = || rank::order(a, b);
         let by_key = (key(a), !a.is_safe()).cmp(&(key(b), !b.is_safe()));

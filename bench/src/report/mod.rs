@@ -19,6 +19,7 @@ pub mod environment;
 mod group;
 pub mod html;
 mod join;
+mod layout;
 mod missing;
 pub mod model;
 mod number;

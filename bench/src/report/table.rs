@@ -8,13 +8,13 @@ use super::{
     conclusions,
     conditions::{self, printable},
     group::{Family, Group, brackets, groups, sorted},
+    layout::Layout,
     model::{Durability, Latency, Report, Run},
     number::{counted, decimals, grouped, micros, percent, rate},
     search::found,
     sites, summary,
 };
 use crate::workload::Workload;
-use comfy_table::{CellAlignment, Table, presets};
 use consensus_core::sorted::SortedSet;
 
 impl Run {
@@ -123,14 +123,8 @@ pub(super) fn wrapped(paragraph: &str, bullet: &str) -> String {
 }
 
 /// A table whose first `text_columns` columns are aligned left, and all others right.
-fn table_of(header: Vec<String>, text_columns: usize, rows: Vec<Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(header).add_rows(rows);
-    for column in table.column_iter_mut().skip(text_columns) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    format!("{table}\n")
+pub(super) fn table_of(header: Vec<String>, text_columns: usize, rows: Vec<Vec<String>>) -> String {
+    Layout::new(header, text_columns, rows).render()
 }
 
 /// Describes a part of a run's load.
@@ -168,26 +162,32 @@ fn compared(groups: &[Group<'_>]) -> String {
     };
     let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
     let are_mixed = Family::are_mixed(groups);
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(columns.iter().map(|column| column.name));
-    for (at, column) in columns.iter().enumerate().skip(1) {
-        if let Some(drawn) = table.column_mut(at).filter(|_| column.name != LOAD) {
-            drawn.set_cell_alignment(CellAlignment::Right);
-        }
-    }
+    let mut rows = Vec::new();
     for group in sorted(groups) {
-        table.add_row(columns.iter().map(|column| match column.name {
+        let cells = columns.iter().map(|column| match column.name {
             LOAD => own.unwrap_or(load)(group.first()),
             RANK if are_mixed && group.rank.is_some() => {
                 format!("{}: {}", group.family.title().to_lowercase(), place(group))
             }
             _ => column.text(group),
-        }));
+        });
+        rows.push(cells.collect());
     }
+    let header = columns
+        .iter()
+        .map(|column| column.name.to_owned())
+        .collect();
+    let keys = columns.iter().take_while(|column| !column.figure).count();
+    let mut layout = Layout::new(header, keys, rows);
+    layout.secondary = &[
+        &["messages/op", "syncs/op", "CPU/op"],
+        &["p99.9", "max"],
+        &["read p50", "write p50", "service p99", "not done"],
+    ];
+    let table = layout.render();
     let marks = summary::marks(groups).into_iter();
     let marks: String = marks.map(|note| format!("{note}\n")).collect();
-    format!("{shared}{}{table}\n{marks}", region_lines(groups))
+    format!("{shared}{}{table}{marks}", region_lines(groups))
 }
 
 /// Retries, stalls and fairness, if operations conflicted.
@@ -269,8 +269,7 @@ fn searches(report: &Report) -> String {
     let Some(first) = found.first() else {
         return String::new();
     };
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
+    let mut rows = Vec::new();
     let percents = found.iter().max_by_key(|found| found.shares.len());
     let percents: Vec<u32> = percents
         .map(|found| found.shares.iter().map(|share| share.percent).collect())
@@ -279,7 +278,10 @@ fn searches(report: &Report) -> String {
         .iter()
         .map(|percent| format!("p50, p99 at {percent} %"));
     let rate = format!("ops/s with p99 within {}", micros(first.bound_us as f64));
-    table.set_header(["algorithm".to_owned(), rate].into_iter().chain(heads));
+    let header = ["algorithm".to_owned(), rate]
+        .into_iter()
+        .chain(heads)
+        .collect();
     for found in &found {
         let cells = percents.iter().map(|percent| {
             let mut shares = found.shares.iter();
@@ -290,12 +292,9 @@ fn searches(report: &Report) -> String {
             )
         });
         let head = [found.algorithm.to_owned(), found.rate_text()];
-        table.add_row(head.into_iter().chain(cells));
+        rows.push(head.into_iter().chain(cells).collect());
     }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    let mut text = format!("{table}\n");
+    let mut text = table_of(header, 1, rows);
     for found in &found {
         if let Some(ending) = found.ending() {
             text.push_str(&format!("{}: {ending}\n", found.algorithm));

@@ -90,7 +90,7 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
     let read: Report = serde_json::from_str(&text).unwrap();
     assert_eq!(read.runs[0], report.runs[0]);
     assert_eq!(read.runs[0].title(), "raft, 48 groups");
-    let comparison = compare::Comparison::between(&sample(), &read);
+    let comparison = compare::Diff::between(&sample(), &read);
     assert!(comparison.is_empty(), "{comparison:?}");
 }
 
@@ -117,7 +117,7 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     assert!(!old.to_text().contains("when idle"));
     // It is compared only if both reports have it.
     let idle = |old: &Report, new: &Report| {
-        let comparison = compare::Comparison::between(old, new);
+        let comparison = compare::Diff::between(old, new);
         let mut differences = comparison.differences.into_iter();
         differences.find(|difference| difference.metric == "idle CPU")
     };
@@ -257,8 +257,8 @@ fn repetitions_are_one_row_with_an_interval() {
     let text = report.to_text();
     assert_eq!(
         rows(&text).filter(|row| row.contains(" raft ")).count(),
-        1,
-        "{text}"
+        text.matches('┌').count(),
+        "one row in each part of the table: {text}"
     );
     assert!(text.contains("10 000 [9 000, 11 000]"), "{text}");
 }

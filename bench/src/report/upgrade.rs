@@ -20,6 +20,9 @@ pub(crate) fn run(run: &mut Run) {
             run.system.get_or_insert_with(|| system.to_owned());
         }
     }
+    if run.algorithm == "etcd" {
+        run.system.get_or_insert_with(|| "etcd".to_owned());
+    }
     if let Some((_, number)) = run.placement.rsplit_once(", report ") {
         run.origin = run.origin.or_else(|| number.parse().ok());
     }

@@ -1,15 +1,18 @@
 //! The compared metrics: figures of whole runs, and per-second figures where the timeline has them.
 
-use super::{CONFIDENCE, Group, SEED, Side};
+use super::{ALPHA, Call, Group, SEED, Side};
 use crate::{
     report::{
         group::{TAIL_SCATTER, THROUGHPUT_SCATTER},
         missing::figure,
         model::{FaultReport, Latency, Run, TimelinePoint},
+        number::{decimals, grouped, micros, percent, rate},
     },
-    statistics::{self, Estimate},
+    statistics::{self, Estimate, student::critical_value},
 };
 
+/// The confidence of an interval from per-second samples, which decides nothing.
+const CONFIDENCE: f64 = 0.99;
 /// The fraction of all pairs that counts as most of them.
 const MOST: f64 = 0.75;
 /// The minimum number of seconds on each side for an interval. One from two samples covers only
@@ -27,6 +30,9 @@ pub(super) struct Metric {
     large: f64,
     /// A smaller absolute difference is never large, whatever its factor.
     least: f64,
+    /// A smaller absolute difference never counts, however steady it is.
+    pub(super) negligible: f64,
+    pub(super) format: fn(f64) -> String,
 }
 
 /// How a metric is computed for one second of a run.
@@ -39,7 +45,12 @@ enum BySecond {
 }
 
 impl Metric {
-    const fn new(name: &'static str, large: f64, of: fn(&Run) -> f64) -> Self {
+    const fn new(
+        name: &'static str,
+        format: fn(f64) -> String,
+        large: f64,
+        of: fn(&Run) -> f64,
+    ) -> Self {
         Self {
             name,
             gain: false,
@@ -47,6 +58,8 @@ impl Metric {
             by_second: None,
             large,
             least: 0.0,
+            negligible: 0.0,
+            format,
         }
     }
 
@@ -57,10 +70,29 @@ impl Metric {
         }
     }
 
-    /// Whether two single runs differ by more than noise.
-    pub(super) fn is_large(&self, was: f64, is: f64) -> bool {
+    /// This metric's part of [`ALPHA`] in one of `rows` rows: a weighted Bonferroni correction.
+    /// Throughput, the only gain, gets half, so that the many other figures do not blunt its test.
+    pub(super) fn alpha(&self, rows: usize) -> f64 {
+        let metrics = if self.gain { 1 } else { METRICS.len() - 1 };
+        ALPHA / (2 * rows * metrics) as f64
+    }
+
+    pub(super) fn call(&self, side: Option<Side>) -> Call {
+        match side {
+            None => Call::Open,
+            Some(side) if (side == Side::More) == self.gain => Call::Better,
+            Some(_) => Call::Worse,
+        }
+    }
+
+    /// Whether two single runs differ by more than the noise of any of `rows` such pairs.
+    pub(super) fn is_large(&self, was: f64, is: f64, rows: usize) -> bool {
+        // The scatter is a rough estimate, so its tails are those of few degrees of freedom.
+        let quantile = |rows: usize| critical_value(8, ALPHA / rows as f64);
         let (less, more) = (was.min(is), was.max(is));
-        more > self.large * less && more - less > self.least
+        more - less > self.least
+            && more > self.large * less
+            && more > self.large.powf(quantile(rows) / quantile(1)) * less
     }
 
     /// Whether most pairs of one run from each report differ by a large factor in the same
@@ -71,7 +103,7 @@ impl Metric {
             .iter()
             .flat_map(|was| after.iter().map(move |is| (*was, *is)));
         let large =
-            pairs.filter(|(was, is)| self.is_large(*was, *is) && Side::of(*was, *is) == side);
+            pairs.filter(|(was, is)| self.is_large(*was, *is, 1) && Side::of(*was, *is) == side);
         large.count() as f64 >= MOST * (before.len() * after.len()) as f64
     }
 
@@ -97,51 +129,91 @@ impl Metric {
     }
 }
 
-pub(super) const METRICS: [Metric; 10] = [
-    Metric {
-        gain: true,
-        ..Metric::new("operations/s", THROUGHPUT_SCATTER, |run| run.throughput_ops)
-    }
-    .by(BySecond::Mean(|run, point| {
-        // The last second may have been cut short.
-        let length = (run.seconds - f64::from(point.second)).clamp(0.1, 1.0);
-        point.operations as f64 / length
-    })),
-    Metric::new("p50", 2.0, |run| response(run, |latency| latency.p50))
-        .by(BySecond::Median(|_, point| time(point.p50))),
-    Metric::new("p99", TAIL_SCATTER, |run| {
+pub(super) const THROUGHPUT: Metric = Metric {
+    gain: true,
+    ..Metric::new("operations/s", rate, THROUGHPUT_SCATTER, |run| {
+        run.throughput_ops
+    })
+}
+.by(BySecond::Mean(|run, point| {
+    // The last second may have been cut short.
+    let length = (run.seconds - f64::from(point.second)).clamp(0.1, 1.0);
+    point.operations as f64 / length
+}));
+
+pub(super) const METRICS: [Metric; 13] = [
+    THROUGHPUT,
+    Metric::new("p50", micros, 2.0, |run| {
+        response(run, |latency| latency.p50)
+    })
+    .by(BySecond::Median(|_, point| time(point.p50))),
+    Metric::new("p99", micros, TAIL_SCATTER, |run| {
         response(run, |latency| latency.p99)
     })
     .by(BySecond::Median(|_, point| time(point.p99))),
     // A single pause of the machine can determine this percentile.
-    Metric::new("p99.9", f64::INFINITY, |run| {
+    Metric::new("p99.9", micros, f64::INFINITY, |run| {
         response(run, |latency| latency.p999)
     }),
-    Metric::new("messages/op", 2.0, |run| {
+    Metric::new("messages/op", count, 2.0, |run| {
         figure(&run.per_operation, |cost| cost.messages)
     }),
-    Metric::new("bytes/op", 2.0, |run| {
+    Metric::new("bytes/op", grouped, 2.0, |run| {
         figure(&run.per_operation, |cost| cost.bytes)
     }),
-    Metric::new("syncs/op", 2.0, |run| {
+    Metric::new("syncs/op", count, 2.0, |run| {
         figure(&run.per_operation, |cost| cost.syncs)
     }),
-    Metric::new("CPU/op", 2.0, |run| {
+    Metric::new("CPU/op", micros, 2.0, |run| {
         figure(&run.per_operation, |cost| cost.cpu_us)
     }),
     // In percent of a core. On a busy machine, one second of idle CPU varies by that much.
     Metric {
         least: 1.0,
-        ..Metric::new("idle CPU", 2.0, |run| {
-            run.idle_cores.map_or(f64::NAN, |cores| cores * 100.0)
-        })
+        ..Metric::new(
+            "idle CPU",
+            |used| format!("{used:.1} %"),
+            2.0,
+            |run| run.idle_cores.map_or(f64::NAN, |cores| cores * 100.0),
+        )
     },
     // An election waits for a random time, and may be repeated.
     Metric {
         least: 500.0,
-        ..Metric::new("outage", 3.0, outage)
+        ..Metric::new("outage", outage_text, 3.0, outage)
     },
+    outcome("failed or timed out", |run| {
+        (run.failed + run.timeouts) as f64 / run.attempts() as f64
+    }),
+    outcome("aborted", Run::abort_share),
+    Metric::new(
+        "memory",
+        |mib| format!("{mib:.1} MiB"),
+        2.0,
+        |run| figure(&run.rss_bytes_max, |bytes| *bytes as f64 / 1_048_576.0),
+    ),
 ];
+
+/// The share of the operations that had one outcome. A single stall can fail one operation of each
+/// client, so a few failures are no regression.
+const fn outcome(name: &'static str, of: fn(&Run) -> f64) -> Metric {
+    Metric {
+        least: 0.005,
+        negligible: 0.001,
+        ..Metric::new(name, percent, TAIL_SCATTER, of)
+    }
+}
+
+fn count(per_operation: f64) -> String {
+    decimals(per_operation, 3)
+}
+
+fn outage_text(ms: f64) -> String {
+    match ms.is_infinite() {
+        true => "no recovery".to_owned(),
+        false => micros(ms * 1e3),
+    }
+}
 
 fn response(run: &Run, of: fn(&Latency) -> u64) -> f64 {
     figure(&run.latency_us, |latency| of(latency) as f64)

@@ -1,6 +1,6 @@
 //! Comparison of searches: the rates that they found, once for each algorithm.
 
-use super::{CONFIDENCE, Call, Comparison, Difference, REPETITIONS, SEED, Side};
+use super::{Change, Diff, REPETITIONS, Side, Subject, THROUGHPUT};
 use crate::{
     report::{
         group::{THROUGHPUT_SCATTER, is_same},
@@ -9,7 +9,7 @@ use crate::{
         search::{Found, found},
         table::place_of,
     },
-    statistics::{self, Estimate, median},
+    statistics::{Estimate, median, student},
 };
 
 /// A search stops within 6% of the limit, and a failed full-length run takes off another 5%. Two
@@ -44,7 +44,7 @@ pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
 }
 
 /// Adds the differences between the rates that were found.
-pub(super) fn compare(first: &Report, second: &Report, comparison: &mut Comparison) {
+pub(super) fn compare(first: &Report, second: &Report, alpha: f64, comparison: &mut Diff) {
     for (before, after) in pairs(first, second) {
         let Some(run) = common(first, second, before.algorithm) else {
             // The comparison of the runs already reports the differing settings.
@@ -52,7 +52,7 @@ pub(super) fn compare(first: &Report, second: &Report, comparison: &mut Comparis
         };
         let bound = micros(before.bound_us as f64);
         let what = format!("{}, {}, p99 within {bound}", run.title(), place_of(run));
-        match difference(&what, &before, &after) {
+        match difference(&what, &before, &after, alpha) {
             Some(difference) => comparison.differences.push(difference),
             None => {
                 let (was, is) = (before.rate_text(), after.rate_text());
@@ -61,6 +61,11 @@ pub(super) fn compare(first: &Report, second: &Report, comparison: &mut Comparis
             }
         }
     }
+}
+
+/// The number of searched rates that are compared.
+pub(super) fn count(first: &Report, second: &Report) -> usize {
+    pairs(first, second).len()
 }
 
 /// Searches of both reports for the same algorithm and bound.
@@ -83,17 +88,20 @@ fn common<'a>(first: &'a Report, second: &Report, algorithm: &str) -> Option<&'a
 
 /// Returns `None` if a search found no rate, or stopped at a rate that could not be measured, so
 /// that neither system is known to be better.
-fn difference(what: &str, before: &Found<'_>, after: &Found<'_>) -> Option<Difference> {
-    before.rate.zip(after.rate)?;
+fn difference(what: &str, before: &Found<'_>, after: &Found<'_>, alpha: f64) -> Option<Change> {
+    let medians = [before.rate?, after.rate?];
     let rates = |found: &Found<'_>| -> Vec<f64> {
         let searches = found.searches.iter();
         searches.filter_map(|search| search.rate).collect()
     };
     let (was, is) = (rates(before), rates(after));
-    let mut ratio = statistics::ratio(&is, &was, CONFIDENCE, SEED)?;
-    if was.len().min(is.len()) < REPETITIONS {
-        ratio.interval = None;
-    }
+    let repeated = was.len().min(is.len()) >= REPETITIONS;
+    let ratio = student::ratio(&is, &was, alpha)
+        .filter(|_| repeated)
+        .unwrap_or(Estimate {
+            value: medians[1] / medians[0],
+            interval: None,
+        });
     let side = side_of(&ratio);
     // A search that could not measure a rate may have stopped too low. Its true limit is still
     // below the next rate that failed.
@@ -108,17 +116,15 @@ fn difference(what: &str, before: &Found<'_>, after: &Found<'_>) -> Option<Diffe
         interval: ratio.interval.map(|_| (value, value)),
     };
     let is_certain = side.is_none() || side_of(&at_best) == side;
-    is_certain.then(|| Difference {
+    is_certain.then(|| Change {
         what: what.to_owned(),
         metric: "highest rate",
         ratio,
         repetitions: (was.len(), is.len()),
         by_second: false,
-        call: match side {
-            None => Call::Open,
-            Some(Side::More) => Call::Better,
-            Some(Side::Less) => Call::Worse,
-        },
+        call: THROUGHPUT.call(side),
+        subject: Subject::Algorithm,
+        medians: Some(medians.map(grouped)),
         loss: 1.0 - ratio.value,
     })
 }

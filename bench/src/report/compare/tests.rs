@@ -1,3 +1,5 @@
+mod error_rates;
+
 use super::*;
 use crate::report::model::{
     CheckReport, FaultReport, Latency, Loop, Search, SearchStep, TimelinePoint,
@@ -50,7 +52,7 @@ fn tries(repetitions: u32, slower: f64, noise: f64) -> (usize, usize) {
         .map(|seed| {
             let first = report(repetitions, 1.0, noise, 2 * seed);
             let second = report(repetitions, slower, noise, 2 * seed + 1);
-            Comparison::between(&first, &second)
+            Diff::between(&first, &second)
         })
         .collect();
     let failed = compared.iter().filter(|c| c.worse_by(0.05).count() > 0);
@@ -83,7 +85,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
         }
         report
     };
-    let comparison = Comparison::between(&with([100.0, 101.0]), &with([110.0, 111.0]));
+    let comparison = Diff::between(&with([100.0, 101.0]), &with([110.0, 111.0]));
     let mut differences = comparison.differences.iter();
     let cpu = differences.find(|difference| difference.metric == "CPU/op");
     let cpu = cpu.expect("both have measured it");
@@ -94,7 +96,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
 #[test]
 fn ten_percent_faster_is_better_and_passes() {
     let (first, second) = (report(7, 1.1, 0.02, 1), report(7, 1.0, 0.02, 2));
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     assert_eq!(comparison.worse_by(0.0).count(), 0);
     let better = comparison.differences.iter();
     assert!(better.filter(|d| d.call == Call::Better).count() >= 3);
@@ -114,11 +116,11 @@ fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
             }
         }
         let [first, second] = &reports;
-        let comparison = Comparison::between(first, second);
+        let comparison = Diff::between(first, second);
         assert_eq!(comparison.worse_by(0.05).count(), 0);
         let text = comparison.render();
         assert!(text.contains("baselines differ too (echo)"), "{text}");
-        let text = Comparison::between(first, first).render();
+        let text = Diff::between(first, first).render();
         assert!(!text.contains("baselines differ"), "{text}");
     }
 }
@@ -129,15 +131,16 @@ fn another_system_that_is_slower_or_invalid_fails_nothing() {
     let [first, mut second] = [1.0, 1.5].map(|slower| {
         let mut report = report(7, slower, 0.02, 1);
         for run in &mut report.runs {
-            run.algorithm = "etcd".into();
+            run.algorithm = "zookeeper".into();
+            run.system = Some("ZooKeeper 3.9".into());
         }
         report
     });
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     assert!(!comparison.is_empty());
     assert_eq!(comparison.worse_by(0.05).count(), 0);
     second.runs[0].verdict.valid = false;
-    assert!(Comparison::invalidated(&first, &second).is_empty());
+    assert!(Diff::invalidated(&first, &second).is_empty());
 }
 
 #[test]
@@ -148,7 +151,7 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
         run.latency_us = Latency::default();
         run.per_operation.cpu_us = f64::NAN;
     }
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     for metric in ["p50", "p99", "CPU/op"] {
         let named = format!("{metric}: not measured in the second");
         let mut left_out = comparison.left_out.iter();
@@ -160,17 +163,17 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
 #[test]
 fn newly_invalid_run_fails_the_comparison() {
     let (mut first, mut second) = (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
-    assert!(Comparison::invalidated(&first, &second).is_empty());
+    assert!(Diff::invalidated(&first, &second).is_empty());
     second.runs[0].verdict.valid = false;
-    assert_eq!(Comparison::invalidated(&first, &second).len(), 1);
+    assert_eq!(Diff::invalidated(&first, &second).len(), 1);
     assert!(
-        Comparison::invalidated(&second, &first).is_empty(),
+        Diff::invalidated(&second, &first).is_empty(),
         "it was before"
     );
     for report in [&mut first, &mut second] {
         report.runs[0].algorithm = "echo".into();
     }
-    let spoilt = Comparison::invalidated(&first, &second);
+    let spoilt = Diff::invalidated(&first, &second);
     assert!(spoilt.is_empty(), "the machine is not what is compared");
 }
 
@@ -182,21 +185,21 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     let run = &mut broken.runs[0];
     run.verdict.valid = false;
     run.verdict.reasons = vec!["starved: free clients".into()];
-    assert!(Comparison::invalidated(&invalid, &broken).is_empty());
+    assert!(Diff::invalidated(&invalid, &broken).is_empty());
     broken.runs[0].check = Some(CheckReport {
         kind: "linearizable".into(),
         operations: 9,
         ok: false,
         detail: "a stale read".into(),
     });
-    let said = Comparison::invalidated(&invalid, &broken);
+    let said = Diff::invalidated(&invalid, &broken);
     assert_eq!(said.len(), 1);
     assert!(
         said[0].ends_with(": not linearizable: a stale read"),
         "{said:?}"
     );
     assert!(
-        Comparison::invalidated(&broken, &broken).is_empty(),
+        Diff::invalidated(&broken, &broken).is_empty(),
         "it was before"
     );
     let mut unchecked = broken.clone();
@@ -205,7 +208,7 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     if let Some(check) = &mut run.check {
         check.detail = "unchecked: node 2 is silent".into();
     }
-    let said = Comparison::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
+    let said = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
     assert!(
         said[0].ends_with(": unchecked: node 2 is silent"),
         "{said:?}"
@@ -218,12 +221,12 @@ fn one_sided_and_invalid_results_are_listed_but_not_compared() {
     let first = report(7, 1.0, 0.02, 1);
     let mut second = report(7, 1.0, 0.02, 2);
     second.runs.iter_mut().for_each(|run| run.payload += 1);
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     assert!(comparison.differences.is_empty());
     assert_eq!(comparison.left_out.len(), 2);
     let mut invalid = report(7, 1.0, 0.02, 2);
     invalid.runs[3].verdict.valid = false;
-    let comparison = Comparison::between(&first, &invalid);
+    let comparison = Diff::between(&first, &invalid);
     assert!(comparison.differences.is_empty());
     assert!(comparison.render().contains("invalid"));
 }
@@ -238,7 +241,7 @@ fn a_stall_is_worse_although_most_seconds_are_as_before() {
     for point in &mut run.timeline[10..18] {
         (point.operations, point.p50, point.p99, point.max) = (0, 0, 0, 0);
     }
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     let worse: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
     assert_eq!(worse, ["operations/s", "p99"]);
     let text = comparison.render();
@@ -262,7 +265,7 @@ fn a_stall_of_two_seconds_in_eight_is_worse() {
         point.operations *= u64::from(second == 2);
         point.p99 *= 5;
     }
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     let worse: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
     assert_eq!(worse, ["operations/s", "p99"]);
 }
@@ -283,7 +286,7 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
         report
     };
     let (first, second) = (with([100_000, 101_000]), with([94_000, 95_000]));
-    let comparison = Comparison::between(&first, &second);
+    let comparison = Diff::between(&first, &second);
     let calls: Vec<_> = comparison.differences.iter().map(|d| d.call).collect();
     assert!(!calls.is_empty() && calls.iter().all(|call| *call == Call::Open));
 }
@@ -305,7 +308,7 @@ fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call
         }
         report
     };
-    let comparison = Comparison::between(&with(before), &with(after));
+    let comparison = Diff::between(&with(before), &with(after));
     let mut differences = comparison.differences.into_iter();
     let outage = differences.find(|difference| difference.metric == "outage");
     outage.map(|outage| outage.call)
@@ -381,7 +384,7 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
 fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     let spoilt = |before, after, why| {
         let (before, after) = (searched(&[before], SLOW), searched(&[after], why));
-        Comparison::invalidated(&before, &after)
+        Diff::invalidated(&before, &after)
     };
     let said = spoilt(Some(5_000.0), None, SLOW);
     assert_eq!(said.len(), 1);
@@ -395,13 +398,13 @@ fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     assert!(spoilt(None, None, SLOW).is_empty(), "it was so before");
     let (before, mut after) = (searched(&[Some(5_000.0)], SLOW), searched(&[None], SLOW));
     after.runs[0].nodes += 2;
-    let spoilt = Comparison::invalidated(&before, &after);
+    let spoilt = Diff::invalidated(&before, &after);
     assert!(spoilt.is_empty(), "more nodes hold less");
 }
 
 /// The verdicts on the searched rate, and on the other metrics.
 fn calls_of_searches(first: &Report, second: &Report) -> (Vec<Call>, usize) {
-    let comparison = Comparison::between(first, second);
+    let comparison = Diff::between(first, second);
     let (rates, others): (Vec<_>, Vec<_>) = comparison
         .differences
         .iter()
@@ -433,7 +436,7 @@ fn rate_limited_by_the_clients_is_not_a_regression() {
         searched(&[Some(3_000.0)], STARVED),
     );
     assert_eq!(calls_of_searches(&fast, &starved).0, []);
-    let text = Comparison::between(&fast, &starved).render();
+    let text = Diff::between(&fast, &starved).render();
     assert!(
         text.contains("5 000 in the first, at least 3 000 in the second"),
         "{text}"
@@ -455,4 +458,57 @@ fn a_longer_outage_is_worse_and_one_that_does_not_end_is_the_longest() {
     assert_eq!(call(Some(300.0), Some(500.0)), Some(Call::Open));
     assert_eq!(call(Some(2.0), Some(20.0)), Some(Call::Open));
     assert_eq!(call(None, None), None, "neither outage has a known length");
+}
+
+#[test]
+fn new_failures_aborts_and_memory_are_regressions() {
+    for repetitions in [1, 5] {
+        let worse = |change: fn(&mut Run)| -> Vec<_> {
+            let mut first = report(repetitions, 1.0, 0.02, 1);
+            for run in &mut first.runs {
+                (run.failed, run.timeouts) = (0, 0);
+                run.timeline.clear();
+            }
+            let mut second = first.clone();
+            second.runs.iter_mut().for_each(change);
+            Diff::between(&first, &second)
+                .worse_by(0.05)
+                .map(|change| change.metric)
+                .collect()
+        };
+        assert_eq!(worse(|run| run.failed = 4_000), ["failed or timed out"]);
+        assert_eq!(worse(|run| run.timeouts = 4_000), ["failed or timed out"]);
+        assert_eq!(worse(|run| run.aborted = 4_000), ["aborted"]);
+        assert_eq!(worse(|run| run.rss_bytes_max *= 3), ["memory"]);
+        assert!(worse(|run| run.timeouts = 3).is_empty());
+    }
+}
+
+#[test]
+fn missing_algorithm_is_reported_unlike_a_missing_baseline_or_a_new_row() {
+    let few = report(5, 1.0, 0.02, 1);
+    let mut all = few.clone();
+    all.runs.extend(["paxos", "echo"].map(|name| Run {
+        algorithm: name.into(),
+        ..few.runs[0].clone()
+    }));
+    let missing = Diff::between(&all, &few).missing;
+    assert!(
+        matches!(&missing[..], [row] if row.starts_with("paxos")),
+        "{missing:?}"
+    );
+    assert!(Diff::between(&few, &all).missing.is_empty());
+}
+
+#[test]
+fn different_loads_are_named_and_not_compared() {
+    let old = report(5, 1.0, 0.02, 1);
+    let mut new = old.clone();
+    new.runs.iter_mut().for_each(|run| run.load.version = 2);
+    let diff = Diff::between(&old, &new);
+    assert!(diff.is_empty());
+    assert!(
+        diff.render()
+            .contains("the loads differ (load version 1 and 2)")
+    );
 }

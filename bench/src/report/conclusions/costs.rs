@@ -1,20 +1,22 @@
 //! Which measured cost explains why one algorithm is behind another.
 
 use crate::report::{
-    caveats::MANY_ABORTS,
     group::{Group, THROUGHPUT_SCATTER},
     missing::figure,
-    model::{Environment, PerOperation, Run, Stages},
-    number::{decimals, listed, micros, percent},
+    model::{Environment, Stages},
+    number::{decimals, listed, micros},
 };
 
-/// This many more retries per operation matter more than any other cost.
+/// This many more retries per operation are worth mentioning.
 pub(super) const MANY_RETRIES: f64 = 0.5;
 /// Nodes that use this share of the machine's cores are limited by CPU time: the clients and the
 /// kernel use much of the rest.
 const CPU_BOUND: f64 = 0.4;
+/// A cause must account for this share of a gap, on a logarithmic scale.
+const EXPLAINED: f64 = 0.75;
 
-/// A sentence about the cost in which `behind` exceeds `ahead`.
+/// A sentence about the costs in which `behind` exceeds `ahead`. It names a cause only if that is
+/// large enough to produce the gap.
 pub(super) fn explanation(ahead: &Group<'_>, behind: &Group<'_>, machine: &Environment) -> String {
     let pair = Pair { ahead, behind };
     let cause = pair
@@ -22,14 +24,40 @@ pub(super) fn explanation(ahead: &Group<'_>, behind: &Group<'_>, machine: &Envir
         .or_else(|| pair.cpu(machine))
         .or_else(|| pair.stage());
     let name = behind.first().title();
-    match (cause, pair.counts()) {
-        (Some(cause), None) => format!("The likely cause: {name} {cause}."),
-        (Some(cause), Some(counts)) => {
-            format!("The likely cause: {name} {cause}, with {counts} per operation.")
-        }
-        (None, Some(counts)) => format!("The likely cause: {name} needs {counts} per operation."),
-        (None, None) => "No measured cost explains the difference.".to_owned(),
+    let mut costs =
+        Vec::from_iter(pair.count("messages", |group| group.cost(|cost| cost.messages)));
+    costs.extend(pair.count("syncs", |group| group.cost(|cost| cost.syncs)));
+    if cause.is_none() {
+        costs.extend(pair.count("retries", retries));
+        costs.extend(pair.higher(cpu_time).map(describe_cpu_time));
     }
+    match (cause, listed(&costs).as_str()) {
+        (Some(cause), "") => format!("The likely cause: {name} {cause}."),
+        (Some(cause), costs) => {
+            format!("The likely cause: {name} {cause}, with {costs} per operation.")
+        }
+        (None, "") => "No measured cost explains the difference.".to_owned(),
+        (None, costs) => {
+            format!("The cause is not identified; per operation, {name} needs {costs}.")
+        }
+    }
+}
+
+fn retries(group: &Group<'_>) -> f64 {
+    // Older reports count only the aborts.
+    group.median(|run| {
+        run.per_operation
+            .retries
+            .unwrap_or(run.aborted as f64 / run.operations as f64)
+    })
+}
+
+fn cpu_time(group: &Group<'_>) -> f64 {
+    group.cost(|cost| cost.cpu_us)
+}
+
+fn describe_cpu_time((more, less): (f64, f64)) -> String {
+    format!("{} of CPU time against {}", micros(more), micros(less))
 }
 
 struct Pair<'a> {
@@ -44,65 +72,58 @@ impl Pair<'_> {
         (more > THROUGHPUT_SCATTER * less).then_some((more, less))
     }
 
+    /// Whether a slowdown by this factor accounts for the gap. Open loops are ranked by their tails,
+    /// which mean costs cannot explain.
+    fn is_explained_by(&self, slowdown: f64) -> bool {
+        let gap = self.ahead.goodput() / self.behind.goodput();
+        self.behind.first().rate.is_none() && slowdown >= gap.powf(EXPLAINED)
+    }
+
     fn conflicts(&self) -> Option<String> {
         if self.behind.livelocks() > 0 && self.behind.goodput() == 0.0 {
             return Some("retries without ever completing an operation".to_owned());
         }
-        let retries = self.higher(|group| group.detail(|run| run.per_operation.retries));
-        if let Some((more, less)) = retries.filter(|(more, less)| more - less >= MANY_RETRIES) {
-            let (more, less) = (decimals(more, 1), decimals(less, 1));
-            return Some(format!("retries {more} times per operation against {less}"));
-        }
-        let aborts = self.higher(|group| group.median(Run::abort_share));
-        let (more, less) = aborts.filter(|(more, less)| more - less >= MANY_ABORTS)?;
-        let (more, less) = (percent(more), percent(less));
-        Some(format!("aborts {more} of its transactions against {less}"))
-    }
-
-    fn cpu(&self, machine: &Environment) -> Option<String> {
-        let (more, less) = self.higher(|group| group.cost(|cost| cost.cpu_us))?;
-        let busy_cores = more * self.behind.goodput() / 1e6;
-        (busy_cores >= CPU_BOUND * f64::from(machine.cores)).then(|| {
-            let (more, less) = (micros(more), micros(less));
-            format!("uses {more} of CPU time against {less}")
+        let (more, less) = self.higher(retries)?;
+        self.is_explained_by((1.0 + more) / (1.0 + less)).then(|| {
+            let (more, less) = (decimals(more, 2), decimals(less, 2));
+            format!("retries {more} times per operation against {less}")
         })
     }
 
-    /// The stage of a write that adds the most time, if it accounts for half of the added latency.
-    fn stage(&self) -> Option<String> {
-        type Stage = (&'static str, fn(&Stages) -> f64);
-        const STAGES: [Stage; 4] = [
-            ("in the node's queue", |stages| stages.queue),
-            ("for the disk", |stages| stages.sync),
-            ("for other nodes", |stages| stages.network),
-            ("for the state machine", |stages| stages.apply),
-        ];
-        let longer = STAGES.into_iter().filter_map(|(name, of)| {
-            let times = self.higher(|group| group.median(|run| figure(&run.stages_us, of)))?;
-            Some((name, times.0, times.1))
-        });
-        let (name, more, less) = longer.max_by(|a, b| (a.1 - a.2).total_cmp(&(b.1 - b.2)))?;
-        let mean = |group: &Group<'_>| group.median(|run| figure(&run.latency_us, |l| l.mean));
-        (more - less >= (mean(self.behind) - mean(self.ahead)) / 2.0)
-            .then(|| format!("waits {} {name} against {}", micros(more), micros(less)))
+    fn cpu(&self, machine: &Environment) -> Option<String> {
+        let (more, less) = (cpu_time(self.behind), cpu_time(self.ahead));
+        let busy_cores = more * self.behind.goodput() / 1e6;
+        // The cores of this machine do not limit nodes on other hosts.
+        let is_local = self.behind.first().placement == "same host";
+        let is_bound = is_local && busy_cores >= CPU_BOUND * f64::from(machine.cores);
+        (is_bound && self.is_explained_by(more / less))
+            .then(|| format!("uses {}", describe_cpu_time((more, less))))
     }
 
-    /// `10.00 messages against 0.21 and 1.20 syncs against 0.05`.
-    fn counts(&self) -> Option<String> {
-        type Count = (&'static str, fn(&PerOperation) -> f64);
-        const COUNTS: [Count; 2] = [
-            ("messages", |cost| cost.messages),
-            ("syncs", |cost| cost.syncs),
+    /// A stage of a write whose added time accounts for the gap. The time in the queue and the
+    /// remainder are no candidates: in a closed loop they grow with any bottleneck.
+    fn stage(&self) -> Option<String> {
+        type Stage = (&'static str, fn(&Stages) -> f64);
+        const STAGES: [Stage; 2] = [
+            ("the disk", |stages| stages.sync),
+            ("the state machine", |stages| stages.apply),
         ];
-        let higher = COUNTS.into_iter().filter_map(|(name, of)| {
-            let (more, less) = self.higher(|group| group.cost(of))?;
-            Some(format!(
-                "{} {name} against {}",
-                decimals(more, 2),
-                decimals(less, 2)
-            ))
-        });
-        let higher: Vec<_> = higher.collect();
-        (!higher.is_empty()).then(|| listed(&higher))
+        let latency = self
+            .ahead
+            .median(|run| figure(&run.latency_us, |latency| latency.mean));
+        let writes = 1.0 - self.behind.first().read_ratio;
+        STAGES.into_iter().find_map(|(name, of)| {
+            let (more, less) =
+                self.higher(|group| group.median(|run| figure(&run.stages_us, of)))?;
+            self.is_explained_by(1.0 + writes * (more - less) / latency)
+                .then(|| format!("waits {} for {name} against {}", micros(more), micros(less)))
+        })
+    }
+
+    /// `10.00 messages against 0.21`.
+    fn count(&self, name: &str, of: fn(&Group<'_>) -> f64) -> Option<String> {
+        let (more, less) = self.higher(of)?;
+        let (more, less) = (decimals(more, 2), decimals(less, 2));
+        (more != less).then(|| format!("{more} {name} against {less}"))
     }
 }

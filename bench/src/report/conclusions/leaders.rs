@@ -55,10 +55,19 @@ pub(super) fn sentence(ranked: &[&Group<'_>], environment: &Environment, explain
         ([_], _) => format!("{} leads.", described(best)),
         _ => tie(tied),
     };
-    let (Some(next), Some(last)) = (behind.first(), behind.last()) else {
+    // A leader with noisy runs may be ahead of nobody, so name only pairs that are resolved.
+    let winner = behind
+        .first()
+        .and_then(|next| tied.iter().find(|group| group.is_ahead_of(next)));
+    let Some(winner) = winner else {
         return text;
     };
-    let margin = |other: &Group<'_>| match ratio(best, other) {
+    let next = behind[0];
+    let last = behind[1..]
+        .iter()
+        .copied()
+        .rfind(|group| winner.is_ahead_of(group));
+    let margin = |other: &Group<'_>| match ratio(winner, other) {
         Some(ratio) => format!(
             "{} by a factor of {}",
             described(other),
@@ -66,17 +75,14 @@ pub(super) fn sentence(ranked: &[&Group<'_>], environment: &Environment, explain
         ),
         None => described(other),
     };
-    let mut margins = vec![margin(next)];
-    if behind.len() > 1 {
-        margins.push(margin(last));
-    }
+    let margins: Vec<_> = [next].into_iter().chain(last).map(margin).collect();
     let subject = if tied.len() == 1 {
         "It".to_owned()
     } else {
-        best.first().title()
+        winner.first().title()
     };
     // Without repetitions the noise was not measured, and the ranks rest on its usual size.
-    let noise = match best.runs.len().min(next.runs.len()) {
+    let noise = match winner.runs.len().min(next.runs.len()) {
         1 => "the usual noise of single runs",
         _ => "the noise between the repetitions",
     };
@@ -86,7 +92,11 @@ pub(super) fn sentence(ranked: &[&Group<'_>], environment: &Environment, explain
     ));
     if explains {
         text.push(' ');
-        text.push_str(&costs::explanation(best, last, environment));
+        text.push_str(&costs::explanation(
+            winner,
+            last.unwrap_or(next),
+            environment,
+        ));
     }
     text
 }
@@ -102,7 +112,7 @@ fn tie(tied: &[&Group<'_>]) -> String {
         false => String::new(),
     };
     format!(
-        "{} share the lead: their difference{} is within the noise{remedy}.",
+        "The order of {} is not resolved: their difference{} is within the noise{remedy}.",
         listed(&names),
         gap.unwrap_or_default()
     )
@@ -125,6 +135,6 @@ pub(super) fn of_searches(first: &Found<'_>, second: &Found<'_>) -> String {
             first.algorithm,
             factor(best / next)
         ),
-        false => " The difference between the first two is within the noise.".to_owned(),
+        false => " The order of the first two is not resolved.".to_owned(),
     }
 }

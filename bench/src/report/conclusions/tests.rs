@@ -3,7 +3,7 @@
 use crate::report::{
     Figure,
     chart::Style,
-    compare::Comparison,
+    compare::Diff,
     csv,
     model::{Latency, Report, Run, Setting, Site},
     study::{Experiment, Study},
@@ -86,6 +86,30 @@ fn a_difference_that_no_cost_explains_gets_no_cause() {
 }
 
 #[test]
+fn a_cost_is_the_cause_only_if_it_accounts_for_the_size_of_the_gap() {
+    let check = |change: fn(&mut Run), phrase| {
+        let runs = [with(run("paxos", 10_000.0), change), run("raft", 140_000.0)];
+        assert_concludes(&report(runs), &[phrase]);
+    };
+    check(
+        |run| run.per_operation.retries = Some(0.9),
+        "not identified; per operation, paxos needs 0.90 retries",
+    );
+    check(
+        |run| run.per_operation.retries = Some(12.0),
+        "cause: paxos retries 12.00 times",
+    );
+    check(|run| run.per_operation.cpu_us = 110.0, "not identified");
+    check(|run| run.per_operation.messages = 100.0, "not identified");
+    check(|run| run.stages_us.network = 80_000.0, "No measured cost");
+    check(|run| run.stages_us.sync = 900.0, "No measured cost");
+    check(
+        |run| run.stages_us.sync = 80_000.0,
+        "cause: paxos waits 80.00 ms for the disk",
+    );
+}
+
+#[test]
 fn noise_that_hides_the_difference_is_the_conclusion() {
     let single = report([run("raft", 10_400.0), run("multipaxos", 10_000.0)]);
     assert_concludes(
@@ -99,7 +123,7 @@ fn noise_that_hides_the_difference_is_the_conclusion() {
     let raft = [6_000.0, 15_000.0, 16_000.0].map(|ops| run("raft", ops));
     let other = [9_000.0, 10_000.0, 17_000.0].map(|ops| run("multipaxos", ops));
     let noisy = report(raft.into_iter().chain(other));
-    assert_concludes(&noisy, &["share the lead", "of 50 % is within the noise"]);
+    assert_concludes(&noisy, &["is not resolved", "of 50 % is within the noise"]);
     assert!(!noisy.conclusions().concat().contains("beats"));
 }
 
@@ -223,10 +247,10 @@ fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
         };
         report([raft, run("echo", echo)])
     };
-    let comparison = Comparison::between(&sized(3, 50_000.0), &sized(5, 90_000.0));
+    let comparison = Diff::between(&sized(3, 50_000.0), &sized(5, 90_000.0));
     assert!(comparison.is_empty());
     assert!(!comparison.render().contains("better"));
-    let same_size = Comparison::between(&sized(3, 50_000.0), &sized(3, 90_000.0));
+    let same_size = Diff::between(&sized(3, 50_000.0), &sized(3, 90_000.0));
     assert!(same_size.render().contains("baselines differ too"));
 }
 

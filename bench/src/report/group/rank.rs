@@ -1,9 +1,9 @@
-//! Ranks among groups that did the same work. Groups whose difference may be chance share a rank.
+//! Ranks among groups that did the same work. Groups whose order is not resolved share a rank.
 
-use super::{CONFIDENCE, Group, INTERVAL_RUNS};
+use super::{CONFIDENCE, Group};
 use crate::{
     report::model::{Loop, Run},
-    statistics,
+    statistics::{self, student},
 };
 use std::cmp::Ordering;
 
@@ -14,6 +14,10 @@ pub(in crate::report) const THROUGHPUT_SCATTER: f64 = 1.25;
 pub(in crate::report) const TAIL_SCATTER: f64 = 3.0;
 /// With this many repetitions, their intervals can show smaller differences.
 pub(in crate::report) const REPETITIONS: usize = 5;
+/// The fewest rounds for a paired test.
+const ROUNDS: usize = 3;
+/// A smaller factor is no lead, however steady: it may come from the order of the runs.
+const NEGLIGIBLE: f64 = 1.01;
 /// Open loops are ranked by latency if at most this fraction of their operations failed.
 const LOST: f64 = 0.02;
 
@@ -26,20 +30,18 @@ enum By {
 }
 
 impl By {
-    fn samples(self, group: &Group<'_>) -> Vec<f64> {
+    fn of(self, run: &Run) -> f64 {
         match self {
-            Self::Throughput => group.samples(|run| run.throughput_ops),
-            Self::P99 => group.samples(|run| match run.latency_us.p99 {
-                0 => f64::NAN,
-                p99 => p99 as f64,
-            }),
-            Self::Lost => group.samples(lost),
+            Self::Throughput => run.throughput_ops,
+            Self::P99 if run.latency_us.p99 == 0 => f64::NAN,
+            Self::P99 => run.latency_us.p99 as f64,
+            Self::Lost => lost(run),
         }
     }
 
     /// The median; lower is better. An unmeasured figure ranks last.
     fn figure(self, group: &Group<'_>) -> f64 {
-        let median = statistics::median(&self.samples(group));
+        let median = statistics::median(&group.samples(|run| self.of(run)));
         median.map_or(f64::INFINITY, |median| match self {
             Self::Throughput => 1.0 / median,
             Self::P99 | Self::Lost => median,
@@ -94,37 +96,52 @@ impl Group<'_> {
         if order(self, other) != Ordering::Less {
             return false;
         }
-        let is_large = by.figure(other) > by.scatter() * by.figure(self);
-        let (ours, theirs) = (by.samples(self), by.samples(other));
-        let runs = ours.len().min(theirs.len());
-        if runs < 2 {
-            return is_large && (by != By::Throughput || self.counts_differ(other));
+        let of = |run: &Run| by.of(run);
+        match by {
+            By::Throughput if !self.counts_differ(other) => {
+                other.is_lower_than(self, of, f64::INFINITY)
+            }
+            By::Throughput => other.is_lower_than(self, of, by.scatter()),
+            By::P99 | By::Lost => self.is_lower_than(other, of, by.scatter()),
         }
+    }
+
+    /// Whether a figure is lower than in another group by more than the noise explains. Single runs
+    /// of one system differ in this figure by less than the factor `scatter`.
+    pub(in crate::report) fn is_lower_than(
+        &self,
+        other: &Self,
+        of: impl Fn(&Run) -> f64,
+        scatter: f64,
+    ) -> bool {
+        let (ours, theirs) = (self.samples(&of), other.samples(&of));
+        let is_large = other.median(&of) > scatter * self.median(&of);
         // Repetitions show the actual noise, which may be larger than the usual scatter.
-        let (ours, theirs) = (self.interval(&ours), other.interval(&theirs));
-        let are_disjoint = ours.1 < theirs.0 || theirs.1 < ours.0;
-        are_disjoint && (is_large || runs >= REPETITIONS)
+        if is_large && ours.iter().all(|low| theirs.iter().all(|high| low < high)) {
+            return true;
+        }
+        // Bonferroni's correction: the confidence holds for the whole ranking.
+        let alpha = (1.0 - CONFIDENCE) / self.tests.max(other.tests) as f64;
+        let rounds = |group: &Self| -> Vec<u32> {
+            let measured = group.runs.iter().filter(|run| !of(run).is_nan());
+            measured.map(|run| run.repetition).collect()
+        };
+        let ratio = match ours.len().min(theirs.len()) {
+            ROUNDS.. if rounds(self) == rounds(other) => {
+                student::paired_ratio(&theirs, &ours, alpha)
+            }
+            REPETITIONS.. => student::ratio(&theirs, &ours, alpha),
+            _ => None,
+        };
+        ratio.is_some_and(|ratio| ratio.is_above(1.0) && ratio.value > NEGLIGIBLE)
     }
 
     /// Whether the numbers of completed operations differ by more than two standard deviations of
     /// Poisson counts. A short run under contention may complete only a few dozen.
     fn counts_differ(&self, other: &Self) -> bool {
-        let variance = |group: &Self| group.goodput() / group.first().seconds;
+        let variance =
+            |group: &Self| group.goodput() / group.runs.iter().map(|run| run.seconds).sum::<f64>();
         (self.goodput() - other.goodput()).abs() > 2.0 * (variance(self) + variance(other)).sqrt()
-    }
-
-    /// The interval of the median of two or more samples. Of few samples it is their range.
-    fn interval(&self, samples: &[f64]) -> (f64, f64) {
-        let range = || {
-            let samples = || samples.iter().copied();
-            (
-                samples().fold(f64::INFINITY, f64::min),
-                samples().fold(0.0, f64::max),
-            )
-        };
-        let estimate = (samples.len() >= INTERVAL_RUNS)
-            .then(|| statistics::estimate(samples, CONFIDENCE, self.first().seed)?.interval);
-        estimate.flatten().unwrap_or_else(range)
     }
 }
 
@@ -140,8 +157,8 @@ fn lost(run: &Run) -> f64 {
     lost as f64 / (run.operations + lost) as f64
 }
 
-/// Ranks all groups. Each is compared only with the best group of the previous rank, because
-/// "within the noise" is not transitive.
+/// Ranks all groups. "Not resolved" is not transitive, so each rank goes to the groups that none of
+/// the remaining ones is ahead of.
 pub(super) fn rank(groups: &mut [Group<'_>]) {
     let may = |group: &Group<'_>| {
         let run = group.first();
@@ -149,17 +166,27 @@ pub(super) fn rank(groups: &mut [Group<'_>]) {
         is_result && !run.is_baseline() && run.share.is_none()
     };
     let mut left: Vec<_> = (0..groups.len()).filter(|at| may(&groups[*at])).collect();
-    left.sort_by(|a, b| order(&groups[*a], &groups[*b]));
     while let Some(first) = left.first().copied() {
         let is_same_work = |at: &usize| groups[*at].cohort() == groups[first].cohort();
-        let (same, others): (Vec<_>, Vec<_>) = left.into_iter().partition(is_same_work);
+        let (mut same, others): (Vec<_>, Vec<_>) = left.into_iter().partition(is_same_work);
         left = others;
-        let (mut rank, mut best) = (1, first);
-        for (before, at) in same.into_iter().enumerate() {
-            if groups[best].is_ahead_of(&groups[at]) {
-                (rank, best) = (before + 1, at);
+        let pairs = same.len() * (same.len() - 1) / 2;
+        for at in &same {
+            groups[*at].tests = pairs.max(1);
+        }
+        let mut rank = 1;
+        // This ends because no group is ahead of the one with the best median.
+        while !same.is_empty() {
+            let is_beaten = |at: &usize| {
+                same.iter()
+                    .any(|rival| groups[*rival].is_ahead_of(&groups[*at]))
+            };
+            let (beaten, unbeaten): (Vec<_>, Vec<_>) = same.iter().copied().partition(is_beaten);
+            for at in &unbeaten {
+                groups[*at].rank = Some(rank);
             }
-            groups[at].rank = Some(rank);
+            rank += unbeaten.len();
+            same = beaten;
         }
     }
 }

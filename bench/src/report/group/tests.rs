@@ -84,14 +84,75 @@ fn single_runs_that_differ_within_noise_share_a_rank() {
 }
 
 #[test]
-fn five_repetitions_show_a_small_difference_unless_they_overlap() {
+fn five_repetitions_show_a_small_difference_unless_the_rounds_disagree() {
     let pair = |a: &[f64], b: &[f64]| ranks(repeated("paxos", a).chain(repeated("raft", b)));
     let faster = [104.0, 105.0, 106.0, 107.0, 108.0];
     let slower = [99.0, 100.0, 101.0, 102.0, 103.0];
     assert_eq!(pair(&slower, &faster), [Some(2), Some(1)]);
     assert_eq!(pair(&slower[..4], &faster), [Some(1); 2]);
-    let wider = [99.0, 100.0, 101.0, 102.0, 105.0];
+    let wider = [105.0, 100.0, 107.0, 99.0, 101.0];
     assert_eq!(pair(&wider, &faster), [Some(1); 2]);
+}
+
+#[test]
+fn winning_every_round_is_a_lead_although_the_machine_drifts() {
+    let slower: Vec<_> = (0..20)
+        .map(|round| 8_000.0 + 400.0 * f64::from(round))
+        .collect();
+    let gains = [1.02, 1.11, 1.06, 1.04, 1.9].into_iter().cycle();
+    let mut faster: Vec<_> = slower
+        .iter()
+        .zip(gains)
+        .map(|(ops, gain)| ops * gain)
+        .collect();
+    let pair =
+        |faster: &[f64]| ranks(repeated("twophase", faster).chain(repeated("threephase", &slower)));
+    assert_eq!(pair(&faster), [Some(1), Some(2)]);
+    faster.reverse();
+    assert_eq!(
+        pair(&faster),
+        [Some(1); 2],
+        "the same figures in other rounds"
+    );
+}
+
+#[test]
+fn one_slow_run_of_the_leader_does_not_promote_a_beaten_algorithm() {
+    let runs = || {
+        repeated("raft", &[44_000.0, 44_100.0, 43_900.0, 44_200.0, 16_500.0])
+            .chain(repeated(
+                "multipaxos",
+                &[43_000.0, 43_100.0, 42_900.0, 43_200.0, 42_800.0],
+            ))
+            .chain(repeated(
+                "paxos",
+                &[17_000.0, 16_900.0, 17_100.0, 16_800.0, 17_200.0],
+            ))
+    };
+    assert_eq!(ranks(runs()), [Some(1), Some(1), Some(3)]);
+    let text = report_of(runs()).conclusions().concat();
+    assert!(
+        text.contains("multipaxos beats paxos") && !text.contains("raft beats"),
+        "{text}"
+    );
+}
+
+#[test]
+fn equal_algorithms_are_rarely_ranked_apart() {
+    use rand_distr::{Distribution, LogNormal};
+    let mut rng = rand_pcg::Pcg64::new(1, 1);
+    let noise = LogNormal::new(10.0, 0.1).unwrap();
+    let names = ["a", "b", "c", "d", "e"].into_iter();
+    let mut report = report_of(names.flat_map(|name| repeated(name, &[0.0; 5])));
+    let separated = (0..400).filter(|_| {
+        for run in &mut report.runs {
+            run.throughput_ops = noise.sample(&mut rng);
+        }
+        groups(&report).iter().any(|group| group.rank != Some(1))
+    });
+    // 5 % and two standard deviations. Without the correction it would be about 30 %.
+    let separated = separated.count();
+    assert!(separated <= 28, "{separated} of 400");
 }
 
 /// The interval of three runs covers the true median in three of four cases.

@@ -1,0 +1,108 @@
+//! How often `compare --fail-above 5` is wrong about reports of five algorithms with seeded noise.
+
+use super::{Diff, Distribution, LogNormal, Pcg64, Report, SAMPLE};
+use rand::RngExt;
+
+const ALGORITHMS: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
+
+/// Relative standard deviations of a machine's speed.
+#[derive(Clone, Copy)]
+struct Noise {
+    /// Between reports. No repetition reveals it.
+    report: f64,
+    /// Shared by the runs of a round.
+    round: f64,
+    run: f64,
+    /// The probability that another program halves the speed of a run.
+    disturbed: f64,
+}
+
+const QUIET: Noise = Noise {
+    report: 0.005,
+    round: 0.01,
+    run: 0.015,
+    disturbed: 0.0,
+};
+const USUAL: Noise = Noise {
+    report: 0.01,
+    round: 0.02,
+    run: 0.05,
+    disturbed: 0.0,
+};
+const BUSY: Noise = Noise {
+    report: 0.02,
+    round: 0.05,
+    run: 0.1,
+    disturbed: 0.03,
+};
+
+/// A report in which the first `slowed` algorithms have lost 10 % of their speed.
+fn draw(noise: Noise, rounds: u32, slowed: usize, rng: &mut Pcg64) -> Report {
+    let factor = |sigma: f64, rng: &mut Pcg64| LogNormal::new(0.0, sigma).unwrap().sample(rng);
+    let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
+    let template = std::mem::take(&mut report.runs).swap_remove(0);
+    let machine = factor(noise.report, rng);
+    for repetition in 0..rounds {
+        let round = machine * factor(noise.round, rng);
+        for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
+            let mut speed = round * factor(noise.run, rng);
+            speed *= if index < slowed { 0.9 } else { 1.0 };
+            speed *= if rng.random_bool(noise.disturbed) {
+                0.5
+            } else {
+                1.0
+            };
+            let mut run = template.clone();
+            (run.algorithm, run.repetition) = (algorithm.into(), repetition);
+            run.throughput_ops *= speed;
+            run.latency_us.p50 = (1e3 / speed * factor(0.03, rng)) as u64;
+            run.latency_us.p99 = (5e3 / speed * factor(0.15, rng)) as u64;
+            run.latency_us.p999 = (15e3 / speed * factor(0.4, rng)) as u64;
+            run.per_operation.cpu_us *= factor(0.05, rng) / speed.sqrt();
+            run.per_operation.messages *= factor(0.05, rng);
+            run.per_operation.syncs *= factor(0.05, rng);
+            run.rss_bytes_max = (5e7 * factor(0.1, rng)) as u64;
+            run.idle_cores = Some(0.005 * factor(0.3, rng));
+            run.timeouts = (20.0 * factor(1.0, rng)) as u64;
+            report.runs.push(run);
+        }
+    }
+    report
+}
+
+/// How many of 200 comparisons fail.
+fn failures(noise: Noise, rounds: u32, slowed: usize) -> usize {
+    let mut rng = Pcg64::new(1, 1);
+    let failed = (0..200).filter(|_| {
+        let [first, second] = [0, slowed].map(|slowed| draw(noise, rounds, slowed, &mut rng));
+        Diff::between(&first, &second).worse_by(0.05).count() > 0
+    });
+    let failed = failed.count();
+    println!(
+        "noise {}, {rounds} rounds, {slowed} slowed: {failed} of 200 fail",
+        noise.run
+    );
+    failed
+}
+
+#[test]
+fn at_most_five_percent_of_comparisons_without_a_change_fail() {
+    let cases = [
+        (QUIET, 5),
+        (USUAL, 1),
+        (USUAL, 5),
+        (USUAL, 10),
+        (BUSY, 5),
+        (BUSY, 10),
+    ];
+    let failed = cases.map(|(noise, rounds)| failures(noise, rounds, 0));
+    assert!(failed.iter().all(|failed| *failed <= 10), "{failed:?}");
+}
+
+#[test]
+fn steady_loss_of_ten_percent_is_found() {
+    let cases = [(QUIET, 5, 1), (USUAL, 10, 5), (USUAL, 25, 1)];
+    let failed = cases.map(|(noise, rounds, slowed)| failures(noise, rounds, slowed));
+    assert!(failed.iter().all(|failed| *failed >= 180), "{failed:?}");
+    assert!(failures(USUAL, 5, 5) >= 140);
+}
