@@ -8,7 +8,7 @@ use std::time::SystemTime;
 fn main() {
     let since = session::started().unwrap_or_else(|| {
         if session::is_measuring() {
-            println!("The latest saved result of each benchmark, possibly from different runs:");
+            println!("Saved results, possibly of earlier runs and older code; `cargo bench` measures again:");
         }
         SystemTime::UNIX_EPOCH
     });

@@ -10,6 +10,7 @@ pub(crate) mod session;
 
 use std::{
     env,
+    path::Path,
     process::{self, Command},
     time::SystemTime,
 };
@@ -49,6 +50,13 @@ fn command(program: &str, group: &str) -> Command {
         .args(env::args_os().skip(1))
         .env("BENCH_GROUP", group)
         .env("BENCH_TMPDIR", env!("CARGO_TARGET_TMPDIR"));
+    // Criterion would ask `cargo metadata`, which does not know about `--target-dir`.
+    if env::var_os("CRITERION_HOME").is_none() {
+        command.env(
+            "CRITERION_HOME",
+            Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("criterion"),
+        );
+    }
     command
 }
 

@@ -1,9 +1,15 @@
 //! Criterion's saved results as three tables, with one column for each algorithm.
 
-use super::number::{grouped, micros};
-use comfy_table::{CellAlignment, Table, presets};
+use super::{
+    number::{grouped, micros},
+    table::{table_of, wrapped},
+};
 use serde_json::Value;
-use std::{fs, path::Path, time::SystemTime};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 /// Columns come in this order; other algorithms follow.
 const ORDER: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
@@ -13,6 +19,33 @@ const TITLES: [&str; 3] = [
     "Commit latency (lower is better)",
     "Contention (operations per second: higher is better; time to decide: lower is better)",
 ];
+
+/// The set-up of each kind of row, by table.
+const SETUPS: [&[&str]; 3] = [
+    &[
+        "protocol only: one thread, without runtime, network, disk or store. The logs get all commands \
+         in flight as one batch, the others as separate requests.",
+        "with runtime: tokio and the real store, without network or disk. One client uses one thread \
+         and more use two, so these rows are no scaling curve. Paxos clients call all nodes, others node 1.",
+        "reads: linearizable, with tokio and the real store, without network or disk. One client uses \
+         one thread and more use two.",
+        "lease reads: like reads, but the leader responds without messages and relies on bounded clock drift.",
+    ],
+    &[
+        "simulated: virtual time at the proposing node, with 1 ms each way. CPU and disks take no time.",
+        "QUIC: real time on this machine, including the client's round trip, TLS and disk syncs.",
+    ],
+    &[
+        "one hot key: real time in one process, without network or disk. One client uses one thread \
+         and more use two. Paxos clients call all nodes, others node 1.",
+        "simulated locks: virtual time with link and disk delays; one coordinator, and many accounts \
+         with skew theta. Not comparable with rates in real time.",
+        "simulated duel: virtual time until one value is chosen. An undecided duel counts as 2 s.",
+    ],
+];
+
+/// How far the clock of a file server may be ahead of ours.
+const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// The saved result of one benchmark.
 struct Measurement {
@@ -52,7 +85,9 @@ fn collect(directory: &Path, since: SystemTime, found: &mut Vec<Measurement>) {
 
 fn read(directory: &Path, since: SystemTime) -> Option<Measurement> {
     let estimates = directory.join("estimates.json");
-    if fs::metadata(&estimates).ok()?.modified().ok()? < since {
+    let modified = fs::metadata(&estimates).ok()?.modified().ok()?;
+    // A result from the future was saved before the clock was set back, or on another machine.
+    if !(since..SystemTime::now() + CLOCK_SKEW).contains(&modified) {
         return None;
     }
     let parse = |file: &Path| serde_json::from_slice::<Value>(&fs::read(file).ok()?).ok();
@@ -124,44 +159,43 @@ fn render(measurements: &[Measurement]) -> String {
     for (number, title) in TITLES.into_iter().enumerate() {
         let cells: Vec<&Cell> = cells.iter().filter(|cell| cell.table == number).collect();
         if !cells.is_empty() {
-            text.push_str(&format!("\n{title}\n{}\n", table(&cells)));
+            text.push_str(&format!("\n{title}\n{}", table(&cells)));
+            for kind in cells.chunk_by(|a, b| a.order.0 == b.order.0) {
+                text.push_str(&wrapped(SETUPS[number][kind[0].order.0], "- "));
+            }
         }
     }
     let is_commit = |cell: &Cell| ORDER[3..].contains(&cell.algorithm.as_str());
     if cells.iter().any(is_commit) && !cells.iter().all(is_commit) {
         text.push_str(
-            "Replication (paxos, multipaxos, raft) and atomic commit (twophase, threephase) solve \
+            "Replication (paxos, multipaxos, raft) and atomic commit (twophase, threephase) solve\n\
              different problems; compare within each.\n",
         );
     }
     text
 }
 
-fn table(cells: &[&Cell]) -> Table {
+fn table(cells: &[&Cell]) -> String {
     let mut algorithms: Vec<&str> = cells.iter().map(|cell| cell.algorithm.as_str()).collect();
     let position = |name: &str| ORDER.iter().position(|known| *known == name);
     algorithms.sort_by_key(|name| (position(name).unwrap_or(ORDER.len()), *name));
     algorithms.dedup();
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["benchmark"].iter().chain(&algorithms));
+    let header = ["benchmark"].into_iter().chain(algorithms.iter().copied());
+    let mut rows = Vec::new();
     for row in cells.chunk_by(|a, b| a.row == b.row) {
         let texts = algorithms.iter().map(|algorithm| {
             let cell = row.iter().find(|cell| cell.algorithm == *algorithm);
             cell.map_or("–", |cell| &cell.text)
         });
-        table.add_row([row[0].row.as_str()].into_iter().chain(texts));
+        let texts = [row[0].row.as_str()].into_iter().chain(texts);
+        rows.push(texts.map(String::from).collect());
     }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    table
+    table_of(header.map(String::from).collect(), 1, rows)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn saved_results_become_three_tables_with_algorithms_side_by_side() {
@@ -190,6 +224,28 @@ mod tests {
         let text = tables(&directory, SystemTime::UNIX_EPOCH);
         let later = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));
         assert_eq!(later, "", "results of earlier invocations are left out");
+        let notes = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("- ")?.split(':').next());
+        assert!(
+            notes.eq([
+                "with runtime",
+                "lease reads",
+                "simulated",
+                "simulated locks",
+                "simulated duel"
+            ]),
+            "{text}"
+        );
+        let duel = directory.join("livelock/none/p2");
+        let file = fs::File::open(duel.join("new/estimates.json")).unwrap();
+        file.set_modified(SystemTime::now() + Duration::from_secs(86_400))
+            .unwrap();
+        assert_eq!(
+            tables(&duel, SystemTime::now()),
+            "",
+            "saved under another clock"
+        );
         let rows = text.lines().filter(|line| line.starts_with('│'));
         let words = |row: &str| {
             row.trim_matches('│')
