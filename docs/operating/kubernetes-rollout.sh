@@ -6,24 +6,35 @@
 #
 # Pods are evicted, not deleted, so the API server enforces the disruption budget even if another
 # pod fails between a check of this script and the eviction.
+#
+# Shells ignore `set -e` in conditions and pipelines, and some also inside `$(...)`. Every result of
+# kubectl is therefore assigned to a variable in the main shell, and checked explicitly.
 set -eu
+
+fail() {
+    echo "the rollout is incomplete: ${1:-kubectl failed}. Correct that, and run this script again." >&2
+    exit 1
+}
 
 statefulset() { kubectl get statefulset consensus --output "jsonpath={$1}"; }
 
-# Prints the outdated pods, those that are not ready first: replacing them costs no availability.
-outdated() {
+# Sets `remaining` to the outdated pods, those that are not ready first: replacing them costs no
+# availability.
+list_outdated() {
+    revision=$(statefulset .status.updateRevision) || fail
+    [ -n "$revision" ] || fail "the StatefulSet has no revision"
     ready='{.status.conditions[?(@.type=="Ready")].status}'
     pods=$(kubectl get pods --selector "app=consensus,controller-revision-hash!=$revision" --output \
-        "jsonpath={range .items[*]}$ready,{.metadata.name},{.metadata.uid},{.metadata.deletionTimestamp}{'\n'}{end}")
-    echo "$pods" | grep -E ",($names)," | LC_ALL=C sort || true
+        "jsonpath={range .items[*]}$ready,{.metadata.name},{.metadata.uid},{.metadata.deletionTimestamp}{'\n'}{end}") || fail
+    remaining=$(echo "$pods" | grep -E ",(${names:-[^,]+})," | LC_ALL=C sort)
 }
 
 # Reads the pods themselves, because the StatefulSet's status can lag behind them.
 all_are_available() {
     states=$(kubectl get pods --selector app=consensus --output \
-        "jsonpath={range .items[*]}{.status.conditions[?(@.type=='Ready')].status}{.metadata.deletionTimestamp}{'\n'}{end}")
-    [ "$(echo "$states" | grep -cx True)" = "$replicas" ] &&
-        [ "$(statefulset .status.availableReplicas)" = "$replicas" ]
+        "jsonpath={range .items[*]}{.status.conditions[?(@.type=='Ready')].status}{.metadata.deletionTimestamp}{'\n'}{end}") || fail
+    available=$(statefulset .status.availableReplicas) || fail
+    [ "$(echo "$states" | grep -cx True)" = "$replicas" ] && [ "$available" = "$replicas" ]
 }
 
 evict() {
@@ -37,17 +48,20 @@ report() {
     reported=$1
 }
 
-for pod in "$@"; do kubectl get pod "$pod" >/dev/null; done
-names=$(IFS='|' && echo "${*:-[^,]+}")
-namespace=$(statefulset .metadata.namespace)
-replicas=$(statefulset .spec.replicas)
+for pod in "$@"; do kubectl get pod "$pod" >/dev/null || fail; done
+names=$(IFS='|' && echo "${*:-}")
+namespace=$(statefulset .metadata.namespace) || fail
+replicas=$(statefulset .spec.replicas) || fail
 # The controller computes the new revision some time after the template has changed.
-generation=$(statefulset .metadata.generation)
-until [ "$(statefulset .status.observedGeneration)" -ge "$generation" ]; do sleep 1; done
+generation=$(statefulset .metadata.generation) || fail
+while :; do
+    observed=$(statefulset .status.observedGeneration) || fail
+    [ "${observed:-0}" -ge "$generation" ] && break
+    sleep 1
+done
 
 while :; do
-    revision=$(statefulset .status.updateRevision)
-    remaining=$(outdated)
+    list_outdated
     IFS=, read -r is_ready pod uid deleted <<END
 $remaining
 END
@@ -61,7 +75,11 @@ END
     elif response=$(evict "$pod" "$uid"); then
         report "evicted $pod"
     else
-        report "cannot evict $pod yet: $response"
+        case $response in
+            # The disruption budget forbids it for now, or the pod was replaced in the meantime.
+            *TooManyRequests* | *"disruption budget"* | *Conflict* | *NotFound*) report "cannot evict $pod yet: $response" ;;
+            *) fail "cannot evict $pod: $response" ;;
+        esac
     fi
     sleep 1
 done

@@ -42,10 +42,6 @@ fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
     directory.ended(0, &["certs", "old", "--replace", "operator"]);
     // The list still names the certificate that was replaced before.
     directory.ended(0, &["certs", "old", "--replace", "client"]);
-    let file = cluster.config(1);
-    let text = fs::read_to_string(&file).unwrap();
-    let text = text.replace("[identity]\n", "[identity]\nrevoked = \"revoked.pem\"\n");
-    fs::write(&file, text).unwrap();
     cluster.hang_up();
     cluster.until_logged(1, "and revoked certificates are rejected");
     let until = Instant::now() + PATIENCE;

@@ -156,11 +156,20 @@ fn publish(source: &Path, mount: &Path, version: u32) {
     // Only a key that root owns may be readable by its group.
     let is_root = rustix::process::geteuid().is_root();
     let mode = fs::Permissions::from_mode(if is_root { 0o440 } else { 0o400 });
-    for file in ["node-1.toml", "node-1.pem", "node-1.key", "ca.pem"] {
+    for file in [
+        "node-1.toml",
+        "node-1.pem",
+        "node-1.key",
+        "ca.pem",
+        "revoked.pem",
+    ] {
+        if !source.join(file).exists() {
+            continue;
+        }
         let copy = mount.join(&name).join(file);
         fs::copy(source.join(file), &copy).unwrap();
         fs::set_permissions(copy, mode.clone()).unwrap();
-        if version == 1 {
+        if !mount.join(file).is_symlink() {
             symlink(Path::new("..data").join(file), mount.join(file)).unwrap();
         }
     }
@@ -205,6 +214,72 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
         .ended(0, &["certs", "kube", "--renew", "--days", "200"]);
     update_secret(4);
     cluster.until_logged(1, "the certificate is valid for 199 days");
+
+    // The Secret gets its first revocation list while the pod runs.
+    fs::create_dir(file("leaked")).unwrap();
+    for name in ["node-1.toml", "ca.pem", "operator.pem", "operator.key"] {
+        fs::copy(file("kube").join(name), file("leaked").join(name)).unwrap();
+    }
+    let inspect = |status, config| {
+        pod.directory
+            .ended(status, &["inspect", "--config", config])
+    };
+    inspect(0, "leaked/node-1.toml");
+    pod.directory
+        .ended(0, &["certs", "kube", "--replace", "operator"]);
+    update_secret(5);
+    cluster.until_logged(1, "revoked certificates are rejected");
+    inspect(2, "leaked/node-1.toml");
+    inspect(0, "kube/node-1.toml");
+}
+
+/// Stands in for `kubectl`, with one outdated pod whose first eviction the budget denies. The call
+/// with the number `$FAILING` fails.
+const KUBECTL: &str = r#"
+sleep() { :; }
+kubectl() {
+    read -r calls < calls
+    echo $((calls + 1)) > calls
+    if [ "$calls" = "$FAILING" ]; then echo 'Error from server (Timeout)' >&2; return 1; fi
+    case "$*" in
+        *controller-revision-hash*) [ -e evicted ] || echo True,consensus-0,uid, ;;
+        'get pods'*) printf 'True\nTrue\nTrue\n' ;;
+        create*)
+            if [ -e denied ]; then : > evicted; return; fi
+            : > denied; echo 'Error from server (TooManyRequests)' >&2; return 1 ;;
+        *) echo 3 ;;
+    esac
+}
+"#;
+
+#[test]
+fn the_rollout_fails_if_any_request_to_the_api_fails() {
+    let rollout = include_str!("../../../docs/operating/kubernetes-rollout.sh");
+    let script = format!("{KUBECTL}{rollout}");
+    for (shell, pods) in [("sh", &["consensus-0"][..]), ("bash", &[])] {
+        for failing in 0_u32.. {
+            let directory = TestDir::new("rollout");
+            fs::write(directory.0.join("calls"), "0\n").unwrap();
+            let mut command = Command::new(shell);
+            command.args(["-c", &script, "rollout"]).args(pods);
+            command
+                .current_dir(&directory.0)
+                .env("FAILING", failing.to_string());
+            let output = command.output().unwrap();
+            let calls = fs::read_to_string(directory.0.join("calls")).unwrap();
+            let succeeds = calls.trim().parse::<u32>().unwrap() <= failing;
+            assert_eq!(
+                output.status.success(),
+                succeeds,
+                "{shell} {failing}: {output:?}"
+            );
+            assert_eq!(output.stdout.ends_with(b"done\n"), succeeds, "{output:?}");
+            if succeeds {
+                assert!(directory.0.join("evicted").exists());
+                break;
+            }
+        }
+    }
 }
 
 /// `.ci/kubernetes` runs the rollout against the real controllers.

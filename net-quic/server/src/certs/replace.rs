@@ -74,8 +74,7 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     crate::output::showln!("{role}  {}", files.certificate.display());
     crate::output::showln!("revoked  {}", list.display());
     crate::output::eshowln!(
-        "copy {name}.pem and {name}.key to {whose} first, and revoked.pem to every node once they are in use. {READ_BY}; the \
-         former needs `revoked = \"revoked.pem\"` under [identity] in its configuration"
+        "copy {name}.pem and {name}.key to {whose} first, and revoked.pem next to every ca.pem once they are in use. {READ_BY}"
     );
     Ok(DONE)
 }

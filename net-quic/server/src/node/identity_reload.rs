@@ -5,7 +5,7 @@
 //! files atomically. Files that are overwritten wait for the signal, because only their writer
 //! knows when the set is complete.
 
-use super::{blocking, config::IdentityFiles};
+use super::{blocking, config::IdentityFiles, revocation};
 use consensus_core::{platform, runtime::Runnable};
 use net_quic::{Identity, NetError, node::RunningNode};
 use std::{fs, path::PathBuf, time::Duration};
@@ -101,7 +101,8 @@ fn load(files: &IdentityFiles) -> (Targets, Result<Identity, NetError>) {
 
 fn targets(files: &IdentityFiles) -> Targets {
     let paths = [&files.certificate, &files.key, &files.authority];
-    let paths = paths.into_iter().chain(&files.revoked);
+    let linked = revocation::linked_file(&files.authority);
+    let paths = paths.into_iter().chain(&files.revoked).chain(&linked);
     paths.map(|path| fs::canonicalize(path).ok()).collect()
 }
 
@@ -126,10 +127,10 @@ fn log_success(identity: &Identity) {
         .duration_since(platform::wall_clock());
     let days = left.unwrap_or_default().as_secs() / (24 * 3600);
     let revoked = match identity.revoked().is_empty() {
-        true => "",
+        true => ", and there is no revocation list",
         false => ", and revoked certificates are rejected",
     };
-    // The operator may have renewed another copy, or have omitted the line `revoked`.
+    // The operator may have renewed another copy, or have put the list in another directory.
     tracing::warn!(
         "the files of the identity were read again: the certificate is valid for {days} days{revoked}"
     );

@@ -13,6 +13,7 @@ mod rejoin;
 mod reload;
 mod renewal;
 mod replicas;
+mod revocation;
 mod serve;
 mod stored;
 

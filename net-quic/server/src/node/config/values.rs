@@ -1,6 +1,6 @@
 //! Values and tables of a node's configuration file.
 
-use crate::certs::Files;
+use crate::{certs::Files, node::revocation};
 use consensus_core::{DiskId, Index, text::visible};
 use net_quic::{HostAddress, Identity, NetError, Role, node};
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,8 @@ pub struct IdentityFiles {
     pub key: PathBuf,
     /// PEM; holds several certificates during a CA rotation.
     pub authority: PathBuf,
-    /// PEM; certificate revocation lists signed by the CA.
+    /// PEM; certificate revocation lists signed by the CA. A `revoked.pem` beside `authority`
+    /// applies in any case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<PathBuf>,
 }
@@ -54,24 +55,19 @@ impl IdentityFiles {
     /// If a file is unreadable or invalid.
     pub fn load(&self) -> Result<Identity, NetError> {
         let identity = Identity::load(&self.certificate, &self.key, &self.authority)?;
-        self.revoking(identity)
+        revocation::load(identity, self.revoked.as_deref(), &[&self.authority])
     }
 
-    /// Loads the operator's identity from `directory`, with this node's revocation lists.
+    /// Loads the operator's identity from `directory`, with the revocation lists of that directory
+    /// and of this node.
     ///
     /// # Errors
     /// As [`load`](Self::load).
     pub fn operator(&self, directory: &Path) -> Result<Identity, NetError> {
         let files = Files::of(Role::Operator, directory);
         let identity = Identity::load(&files.certificate, &files.key, &files.authority)?;
-        self.revoking(identity)
-    }
-
-    fn revoking(&self, identity: Identity) -> Result<Identity, NetError> {
-        match &self.revoked {
-            None => Ok(identity),
-            Some(file) => identity.revoking_those_in(file),
-        }
+        let authorities = [&*files.authority, &*self.authority];
+        revocation::load(identity, self.revoked.as_deref(), &authorities)
     }
 }
 
