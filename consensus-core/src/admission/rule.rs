@@ -34,9 +34,9 @@ pub enum Rejection {
     /// The disk is not the node's bootstrap disk, and has not yet caught up to the entry that
     /// readmits it.
     #[error(
-        "this node bootstrapped the group with another disk, which had made promises: the group \
-         has to readmit it (`--rejoin`). If the group has, the two nodes connect as soon as one of \
-         them has caught up"
+        "this node bootstrapped the group with another disk, which had made promises: put that \
+         disk back or, if the group is a replicated log, it has to readmit the node (`--rejoin`). \
+         If it has, the two nodes connect as soon as one of them has caught up"
     )]
     NotReadmitted,
 }

@@ -4,6 +4,8 @@
 use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
     bank::{Bank, Resource, Votes},
+    external::{Ask, Told},
+    in_doubt::OperatorRequests,
     locks::LockPolicy,
     waiting::Waiting,
 };
@@ -59,13 +61,15 @@ impl Limits {
 ///
 /// Clients call the coordinator. Any other node responds with [`Refusal::NotLeader`] and the
 /// coordinator's ID. An abort is a result ([`Outcome::Aborted`]), not a rejection.
+///
+/// Operators list and settle in-doubt transactions with the same [`Ask`]s as for external resources.
 #[derive(Debug)]
 pub struct CommitService {
     coordinator: Option<NodeId>,
     bank: Bank,
     waiting: Waiting,
     blocked: BTreeMap<Transaction, Vec<NodeId>>,
-    damaged: BTreeMap<Transaction, atomic_commit::Outcome>,
+    operator: OperatorRequests,
 }
 
 impl CommitService {
@@ -77,7 +81,7 @@ impl CommitService {
             bank,
             waiting: Waiting::new(calls_max),
             blocked: BTreeMap::new(),
-            damaged: BTreeMap::new(),
+            operator: OperatorRequests::new(),
         }
     }
 
@@ -97,7 +101,7 @@ impl CommitService {
     /// The transactions whose heuristic decision was wrong, each with its true outcome.
     #[must_use]
     pub const fn damaged(&self) -> &BTreeMap<Transaction, atomic_commit::Outcome> {
-        &self.damaged
+        &self.operator.damaged
     }
 
     fn begin<P: Protocol<Request = Request>>(
@@ -165,6 +169,7 @@ impl CommitService {
         let Some(id) = self.waiting.end(token) else {
             return;
         };
+        // These also respond to `Ask::Inquire`: `Told` encodes both outcomes in the same way.
         let outcome = match outcome {
             atomic_commit::Outcome::Commit => Outcome::Committed { transaction },
             atomic_commit::Outcome::Abort => Outcome::Aborted {
@@ -186,7 +191,7 @@ where
             let opened = Bytes::from_static(REMEMBERS_NO_CALLS);
             return out.answer(call.id, Answer::Done(opened));
         }
-        match Operation::decode(call.body) {
+        match Operation::decode(call.body.clone()) {
             Ok(Operation::Transfer { age, updates, note }) => {
                 self.begin(call.id, age, &updates, &note, out);
             }
@@ -200,7 +205,14 @@ where
                 };
                 out.answer(call.id, Answer::Done(encode(&holdings)));
             }
-            Err(_) => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
+            // No request of an operator is also a valid operation.
+            Err(_) => match Ask::decode(call.body) {
+                Ok(ask) => {
+                    self.operator
+                        .handle(call.id, &ask, &mut self.waiting, |_, _| false, out)
+                }
+                Err(_) => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
+            },
         }
     }
 
@@ -247,15 +259,27 @@ where
             Event::Damage {
                 transaction, truth, ..
             } => {
-                self.damaged.insert(transaction, truth);
+                self.operator.damaged.insert(transaction, truth);
             }
-            Event::Forgotten { .. } | Event::InDoubt { .. } => {}
+            Event::Forgotten { token, transaction } => {
+                if let Some(id) = self.waiting.end(token) {
+                    out.answer(id, Answer::Done(encode(&Told::Forgotten { transaction })));
+                }
+            }
+            Event::InDoubt {
+                token,
+                transactions,
+            } => {
+                self.operator
+                    .on_listed(token, transactions, Vec::new(), &mut self.waiting, out);
+            }
         }
     }
 
     /// Aborts the transaction unless it is already decided. Its client is no longer waiting, so
     /// there is no reason to hold its locks.
     fn abandon(&mut self, _now: Time, id: CallId, out: &mut Outbox<P>) {
+        self.operator.abandon(id);
         if let Some(transaction) = self.waiting.leave(id) {
             out.requests.push(Request::Abort { transaction });
         }

@@ -7,6 +7,7 @@
 use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
     atomic_commit::{REMEMBERS_NO_CALLS, words},
+    in_doubt::OperatorRequests,
     waiting::Waiting,
 };
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
     kv::encode,
     wire::Wire,
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::task::Waker;
 
@@ -195,11 +196,7 @@ pub struct ExternalService<R> {
     resource_requests: Vec<Request>,
     done: usize,
     checkpoint_every: usize,
-    /// Wrong heuristic decisions, with the true outcome, until an operator acknowledges them.
-    damaged: BTreeMap<Transaction, Outcome>,
-    /// Operator requests that the protocol may not have handled yet. They do not count towards the
-    /// limit of `waiting`, because such a request may be needed to end an overload.
-    operator_calls: BTreeMap<Token, CallId>,
+    operator: OperatorRequests,
 }
 
 impl<R: Resource> ExternalService<R> {
@@ -223,8 +220,7 @@ impl<R: Resource> ExternalService<R> {
             resource_requests: Vec::new(),
             done: 0,
             checkpoint_every,
-            damaged: BTreeMap::new(),
-            operator_calls: BTreeMap::new(),
+            operator: OperatorRequests::new(),
         }
     }
 
@@ -254,72 +250,22 @@ impl<R: Resource> ExternalService<R> {
     }
 
     fn ask<P: Protocol<Request = Request>>(&mut self, id: CallId, ask: Ask, out: &mut Outbox<P>) {
-        let request = match ask {
-            Ask::DecideByHand {
-                transaction,
-                outcome,
-            } => {
-                let is_settled = self.resource.settle(transaction, outcome);
-                // Only the true outcome acknowledges damage. The wrong decision may just be a retry
-                // after a lost response, which does not show that an operator has seen the damage.
-                if self.damaged.get(&transaction) == Some(&outcome) {
-                    self.damaged.remove(&transaction);
-                    Request::AcknowledgeDamage { transaction }
-                } else if is_settled {
-                    return out.answer(id, Answer::Done(encode(&Told::Heard {})));
-                } else {
-                    Request::DecideByHand {
-                        transaction,
-                        outcome,
-                    }
-                }
-            }
-            Ask::AcknowledgeDamage { transaction } => {
-                self.damaged.remove(&transaction);
-                Request::AcknowledgeDamage { transaction }
-            }
-            Ask::Begin { .. } | Ask::Inquire { .. } | Ask::ListInDoubt {} => {
-                let work: &[(NodeId, Bytes)] = match &ask {
-                    Ask::Begin { work } => work,
-                    _ => &[],
-                };
-                let Some(token) = self.waiting.enter(id, work) else {
-                    return out.answer(id, Answer::Refused(Refusal::Busy));
-                };
-                out.requests.push(to_request(token, ask));
-                return;
-            }
+        let Ask::Begin { work } = ask else {
+            let settle = |transaction, outcome| self.resource.settle(transaction, outcome);
+            return self
+                .operator
+                .handle(id, &ask, &mut self.waiting, settle, out);
         };
-        // The protocol does not respond to these requests, so follow up with `ListInDoubt` as a
-        // barrier: its response is held until all earlier forced records are durable. Responding
-        // sooner would confirm a decision that a crash, or the true outcome, could still undo.
-        let token = self.waiting.new_token();
-        self.operator_calls.insert(token, id);
-        out.requests.push(request);
-        out.requests.push(Request::ListInDoubt { token });
-    }
-
-    /// The transactions that need an operator's attention.
-    fn to_settle(&self) -> Vec<Transaction> {
-        let mut listed = self.resource.unsettled();
-        listed.retain(|transaction| !self.damaged.contains_key(transaction));
-        listed.extend(self.damaged.keys());
-        listed
+        match self.waiting.enter(id, &work) {
+            Some(token) => out.requests.push(Request::Begin { token, work }),
+            None => out.answer(id, Answer::Refused(Refusal::Busy)),
+        }
     }
 
     fn answer<P: Protocol>(&mut self, token: Token, told: &Told, out: &mut Outbox<P>) {
         if let Some(id) = self.waiting.end(token) {
             out.answer(id, Answer::Done(encode(told)));
         }
-    }
-}
-
-/// Converts an [`Ask`] into a request to which the protocol responds with an event.
-fn to_request(token: Token, ask: Ask) -> Request {
-    match ask {
-        Ask::Begin { work } => Request::Begin { token, work },
-        Ask::Inquire { transaction } => Request::Inquire { token, transaction },
-        _ => Request::ListInDoubt { token },
     }
 }
 
@@ -387,13 +333,9 @@ where
                 token,
                 transactions,
             } => {
-                if let Some(id) = self.operator_calls.remove(&token) {
-                    return out.answer(id, Answer::Done(encode(&Told::Heard {})));
-                }
-                let mut transactions = transactions;
-                let to_settle = self.to_settle().into_iter();
-                transactions.extend(to_settle.map(|transaction| (transaction, Vec::new())));
-                self.answer(token, &Told::InDoubt { transactions }, out);
+                let (unsettled, waiting) = (self.resource.unsettled(), &mut self.waiting);
+                self.operator
+                    .on_listed(token, transactions, unsettled, waiting, out);
             }
             Event::Rejected { token, reason } => {
                 self.waiting.reject(token, reason, self.coordinator, out);
@@ -402,7 +344,7 @@ where
             Event::Damage {
                 transaction, truth, ..
             } => {
-                self.damaged.insert(transaction, truth);
+                self.operator.damaged.insert(transaction, truth);
             }
             // Clients see blocked transactions through `ListInDoubt`, and operators through the
             // protocol's status.
@@ -412,7 +354,7 @@ where
     }
 
     fn unsettled(&self) -> usize {
-        self.to_settle().len()
+        self.operator.to_settle(self.resource.unsettled()).len()
     }
 
     fn next_wake(&self) -> Option<Time> {
@@ -426,7 +368,7 @@ where
     /// Aborts the transaction unless it is already decided. Its client is no longer waiting, so
     /// there is no reason to hold its locks.
     fn abandon(&mut self, _now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.operator_calls.retain(|_, call| *call != id);
+        self.operator.abandon(id);
         if let Some(transaction) = self.waiting.leave(id) {
             out.requests.push(Request::Abort { transaction });
         }

@@ -8,6 +8,7 @@
 pub mod atomic_commit;
 pub mod checksum;
 pub mod external;
+mod in_doubt;
 mod manage;
 pub mod register;
 pub mod replicated_log;

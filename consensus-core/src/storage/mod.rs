@@ -129,8 +129,8 @@ pub enum DiskFailure {
     /// still succeed, but the next start would not find them.
     #[error(
         "the data directory {dir} was deleted, moved or replaced while the node was running, so the \
-         node stops; move the original directory back, or treat the disk as lost and let the node \
-         rejoin. Never start the node on an older copy"
+         node stops; move the original directory back, or treat the disk as lost \
+         (docs/operating/lost-disk.md). Never start the node on an older copy"
     )]
     Displaced {
         /// The path of the data directory.

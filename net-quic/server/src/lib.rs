@@ -57,6 +57,7 @@ mod wal;
 pub use consensus_node_core::registry::{Registry, Shipped, Visitor};
 
 use flags::Command;
+use operate::supported;
 use std::process::ExitCode;
 
 const NAME: &str = "consensus-node";
@@ -82,13 +83,15 @@ pub fn execute<R: Registry>(command: &Command) -> anyhow::Result<u8> {
         Command::Certs(flags) => certs::run(flags),
         Command::Init(flags) => operate::found::<R>(flags),
         Command::Inspect(flags) => operate::inspect(flags),
-        Command::Kv(flags) => operate::kv(flags),
-        Command::Members(flags) => operate::members(flags),
+        Command::Kv(flags) => supported::kv::<R>(flags).and_then(|()| operate::kv(flags)),
+        Command::Members(flags) => {
+            supported::members::<R>(flags).and_then(|()| operate::members(flags))
+        }
         Command::Checksum(flags) => operate::checksum(flags),
         Command::Backup(flags) => operate::backup(flags),
         Command::Restore(flags) => operate::restore::<R>(flags),
         Command::Recover(flags) => operate::recover::<R>(flags),
-        Command::Transactions(flags) => operate::transactions(flags),
+        Command::Transactions(flags) => operate::transactions::<R>(flags),
         Command::Wal(flags) => wal::run::<R>(flags),
     }
 }

@@ -260,6 +260,11 @@ impl Transactions {
     async fn ask(&self, node: Option<NodeId>, ask: &Ask) -> Result<Told, CallError> {
         match self.send(node, ask).await? {
             Answer::Done(told) => Told::decode(told).map_err(|_| unexpected()),
+            Answer::Refused(Refusal::Malformed) => Err(CallError::Denied(
+                "the node does not support this request: it must run two-phase or three-phase \
+                 commit and, if it is a `consensus-node` server, release 0.1.3 or later"
+                    .into(),
+            )),
             Answer::Refused(refusal) => Err(CallError::Denied(refusal.to_string())),
             Answer::Unknown => Err(self.lost(node)),
         }

@@ -315,8 +315,9 @@ pub(super) fn describe_wait(awaited: &BTreeSet<NodeId>) -> String {
     let nodes: Vec<_> = awaited.iter().map(|node| format!("node {node}")).collect();
     format!(
         "this node started on a blank disk, and waits for {} to confirm that disk. For a new \
-         cluster, start all initial members. If this node has lost its disk, let it rejoin; if most \
-         nodes have, recover the cluster from a surviving node or a backup",
+         cluster, start all initial members. If this node has lost its disk, put that back or, if \
+         the group is a replicated log, let it rejoin; if most nodes have, recover the cluster from \
+         a surviving node or a backup",
         nodes.join(" and ")
     )
 }

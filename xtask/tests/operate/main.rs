@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod added;
+mod algorithms;
 mod backup;
 mod certificates;
 mod changed;

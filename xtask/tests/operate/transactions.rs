@@ -2,8 +2,10 @@
 
 use super::cluster::{PATIENCE, TestDir, listed, places};
 use consensus_core::{
-    NodeId,
+    ClientId, NodeId, Sequence,
+    bank::{Operation, Update},
     contract::atomic_commit::{Event, Kept, Outcome, Request, Transaction, Vote},
+    kv,
     service::external::{ExternalService, NoResource, Resource},
     storage::wal,
 };
@@ -110,6 +112,12 @@ async fn start(
     node: NodeId,
     resource: impl Resource + 'static,
 ) -> RunningNode<TwoPhase> {
+    let service = ExternalService::new(Some(COORDINATOR), resource, 64, 64);
+    let started = node::start_with(settings(dir, node), |_, _, _, _| Box::new(service)).await;
+    started.unwrap()
+}
+
+fn settings(dir: &ClusterDir, node: NodeId) -> node::Settings<TwoPhase> {
     let mut settings = dir.settings::<TwoPhase>(node).unwrap();
     settings.durability = Durability::Fsync {
         dir: dir.data(node),
@@ -123,9 +131,7 @@ async fn start(
     // abort it.
     settings.protocol.vote_rounds = u32::MAX;
     settings.protocol.inquire = Duration::from_secs(3600);
-    let service = ExternalService::new(Some(COORDINATOR), resource, 64, 64);
-    let started = node::start_with(settings, |_, _, _, _| Box::new(service)).await;
-    started.unwrap()
+    settings
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,4 +207,68 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
     ended(0, settle(&commit, "3"));
     let (_, status) = until_listed("no transaction is in doubt");
     assert_eq!(status, Some(0));
+}
+
+/// `node::start` runs the same service as the server.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
+    let (directory, addresses) = (TestDir::new("transfers"), places(3));
+    let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &addresses).unwrap();
+    let server = async |node| node::start(settings(&dir, node)).await.unwrap();
+    let (running, other) = (listed(&addresses), Willing::default());
+    other.state().is_held = true;
+    let _nodes = [
+        server(COORDINATOR).await,
+        server(ONE).await,
+        start(&dir, OTHER, other.clone()).await,
+    ];
+    let run = |words: &[&str]| {
+        let command = ["transactions", "--cluster", "bank", "--at", &running[..]];
+        let output = block_in_place(|| directory.run(&[&command, words].concat()));
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let until_listed = |text: &str| {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let table = run(&[]);
+            if let Some(row) = table.lines().find(|row| row.contains(text)) {
+                return row.to_owned();
+            }
+            assert!(Instant::now() < deadline, "{text}: {table}");
+        }
+    };
+
+    let update = |(node, delta)| Update {
+        node,
+        account: 1,
+        delta,
+    };
+    let transfer = kv::encode(&Operation::Transfer {
+        age: 1,
+        updates: [(ONE, -5), (OTHER, 5)].map(update).into(),
+        note: Default::default(),
+    });
+    let client = dir.client().unwrap();
+    let committing = tokio::spawn(async move {
+        client
+            .call_at(COORDINATOR, ClientId(1), Sequence(1), transfer, PATIENCE)
+            .await
+    });
+    let row = until_listed("node 1 or node 3");
+    let transaction = row.split_whitespace().nth(1).unwrap();
+    let settle = |outcome: &str, expected: &str| {
+        let settlement = format!("{transaction}={outcome}");
+        let output = run(&["--settle", &settlement, "--node", "2", "--coordinator-lost"]);
+        assert!(output.contains(expected), "{output}");
+    };
+    settle("abort", "node 2 aborts");
+    until_listed("no transaction is in doubt");
+
+    // The missing vote arrives, so the operator's decision was wrong.
+    other.release();
+    committing.await.unwrap().unwrap();
+    until_listed("an operator");
+    settle("abort", "node 1 has committed");
+    settle("commit", "node 2 commits");
+    until_listed("no transaction is in doubt");
 }

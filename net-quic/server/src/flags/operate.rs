@@ -410,15 +410,15 @@ pub struct KvFlags {
 
 /// Lists each participant's in-doubt transactions and who can resolve them, or settles one.
 ///
-/// For your own service, if it runs two-phase or three-phase commit over databases or other
-/// resources (`ExternalService`). Under load some transactions are always listed, because they are
-/// prepared and awaiting their decision.
+/// For twophase and threephase without shards: the nodes of `node`, or those of your own service.
+/// Under load some transactions are always listed, because they are prepared and awaiting their
+/// decision.
 ///
 /// Exit status: 0 on success; 1 if a node does not respond, or a transaction needs an operator; 2
 /// if no node responds, or the transaction cannot be settled.
 #[derive(Args, Clone, Debug)]
 pub struct TransactionsFlags {
-    /// The directory of the service's `ClusterDir`
+    /// The directory that `init` created, or that of the service's `ClusterDir`
     #[arg(long, value_name = "DIR")]
     pub cluster: PathBuf,
 

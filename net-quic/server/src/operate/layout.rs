@@ -9,7 +9,7 @@ use crate::{
     quoted::quoted,
 };
 use anyhow::Context as _;
-use consensus_core::{GroupId, NodeId, storage::wal};
+use consensus_core::{GroupId, Members, NodeId, storage::wal};
 use consensus_node_core::registry::Registry;
 use net_quic::{ClusterDir, HostAddress};
 use std::{
@@ -69,8 +69,14 @@ fn without_disks(cluster: &ClusterDir, dir: &Path, nodes: usize) -> anyhow::Resu
 /// The addresses for a [`ClusterDir`]. Host names are resolved by the nodes, not by this command.
 ///
 /// # Errors
-/// A refusal if two nodes have the same address.
+/// A refusal if there are too many nodes, or two have the same address.
 pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
+    if hosts.len() > Members::MAX {
+        let (count, max) = (hosts.len(), Members::MAX);
+        return Err(refusal(format!(
+            "--at lists {count} nodes: a cluster can have at most {max}"
+        )));
+    }
     let mut seen = BTreeSet::new();
     if let Some(twice) = hosts.iter().find(|host| !seen.insert(host.to_string())) {
         return Err(refusal(format!("--at names {twice} twice")));

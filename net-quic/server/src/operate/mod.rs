@@ -13,6 +13,7 @@ mod reach;
 mod recover;
 mod recover_groups;
 mod restore_shards;
+pub(crate) mod supported;
 mod transactions;
 
 pub(crate) use backup::{backup, restore};

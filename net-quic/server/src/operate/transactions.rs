@@ -1,7 +1,7 @@
-//! `consensus-node transactions`: lists the in-doubt transactions of a service's participants, and
+//! `consensus-node transactions`: lists the in-doubt transactions of a cluster's participants, and
 //! makes heuristic decisions.
 
-use super::reach;
+use super::{membership::ask, reach, supported};
 use crate::{
     exit_status::{DONE, FAILED, refusal, refused},
     flags::{Settlement, TransactionsFlags},
@@ -12,6 +12,7 @@ use consensus_core::{
     contract::atomic_commit::{Outcome, Transaction},
     replicated::HOSTED,
 };
+use consensus_node_core::registry::Registry;
 use net_quic::{CallError, Client, Transactions};
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeMap, time::Duration};
@@ -26,24 +27,38 @@ type Listed = Result<Vec<(Transaction, Vec<NodeId>)>, CallError>;
 ///
 /// # Errors
 /// A refusal if no node responds, or a transaction cannot be settled.
-pub(crate) fn transactions(flags: &TransactionsFlags) -> anyhow::Result<u8> {
+pub(crate) fn transactions<R: Registry>(flags: &TransactionsFlags) -> anyhow::Result<u8> {
     reach::run(async {
         let client = reach::service(&flags.cluster, &flags.at)?;
         match (&flags.settle, flags.node) {
             (Some(settlement), Some(node)) => {
+                check_algorithm::<R>(&client, NodeId(node))
+                    .await
+                    .map_err(refused)?;
                 settle(&client, NodeId(node), settlement, flags.coordinator_lost).await
             }
-            _ => show(&list(&client).await, flags.json),
+            _ => show(&list::<R>(&client).await, flags.json),
         }
     })
 }
 
+/// Fails if the node runs an algorithm whose transactions an operator cannot manage.
+async fn check_algorithm<R: Registry>(client: &Client, node: NodeId) -> Result<(), CallError> {
+    supported::transactions::<R>(&ask(client, node).await?).map_err(CallError::Denied)
+}
+
 /// Queries all nodes concurrently. A node that only coordinates lists nothing.
-async fn list(client: &Client) -> BTreeMap<NodeId, Listed> {
+async fn list<R: Registry>(client: &Client) -> BTreeMap<NodeId, Listed> {
     let mut asked = JoinSet::new();
     for node in client.nodes() {
         let transactions = client.transactions(node).with_timeout(REQUEST_TIMEOUT);
-        asked.spawn(async move { (node, transactions.in_doubt(node).await) });
+        let client = client.clone();
+        asked.spawn(async move {
+            match check_algorithm::<R>(&client, node).await {
+                Ok(()) => (node, transactions.in_doubt(node).await),
+                Err(error) => (node, Err(error)),
+            }
+        });
     }
     asked.join_all().await.into_iter().collect()
 }

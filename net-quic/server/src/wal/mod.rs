@@ -5,8 +5,13 @@ mod entry;
 use crate::{
     exit_status::{DONE, FAILED, one_line, refusal, refused},
     flags::WalFlags,
+    node::advice,
+    operate::supported::has_fixed_members,
 };
-use consensus_core::storage::wal::{Inspection, OpenError, SegmentReport, inspect};
+use consensus_core::storage::{
+    founding::Founding,
+    wal::{Inspection, OpenError, RealFileSystem, SegmentReport, inspect},
+};
 use consensus_node_core::registry::Registry;
 use std::fmt::Write as _;
 
@@ -25,7 +30,11 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
                 OpenError::Locked { .. } => DONE,
                 _ => FAILED,
             };
-            crate::output::eshowln!("problem: {}", one_line(&problem.into()));
+            let founding = Founding::read(&RealFileSystem, &flags.directory);
+            let algorithm = founding.ok().flatten().and_then(|it| it.protocol);
+            let can_rejoin = !algorithm.is_some_and(|name| has_fixed_members::<R>(&name));
+            let problem = advice(one_line(&problem.into()), can_rejoin);
+            crate::output::eshowln!("problem: {problem}");
             status
         }
     })

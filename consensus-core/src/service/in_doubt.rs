@@ -1,0 +1,115 @@
+//! An operator's requests to a node of atomic commit: listing in-doubt transactions, asking for an
+//! outcome, and heuristic decisions.
+
+use super::{
+    Answer, CallId, Outbox, Refusal,
+    external::{Ask, Told},
+    waiting::Waiting,
+};
+use crate::{
+    NodeId, Protocol, Token,
+    contract::atomic_commit::{Outcome, Request, Transaction},
+    kv::encode,
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+
+#[derive(Debug)]
+pub(super) struct OperatorRequests {
+    /// Wrong heuristic decisions, with the true outcome, until an operator acknowledges them.
+    pub(super) damaged: BTreeMap<Transaction, Outcome>,
+    /// Decisions that the protocol may not have handled yet. They do not count towards the limit of
+    /// [`Waiting`], because such a request may be needed to end an overload.
+    decisions: BTreeMap<Token, CallId>,
+}
+
+impl OperatorRequests {
+    pub(super) const fn new() -> Self {
+        Self {
+            damaged: BTreeMap::new(),
+            decisions: BTreeMap::new(),
+        }
+    }
+
+    /// Handles any request but [`Ask::Begin`]. `settle` offers a decision to the resource, and
+    /// returns whether the resource was waiting for it.
+    pub(super) fn handle<P: Protocol<Request = Request>>(
+        &mut self,
+        id: CallId,
+        ask: &Ask,
+        waiting: &mut Waiting,
+        settle: impl FnOnce(Transaction, Outcome) -> bool,
+        out: &mut Outbox<P>,
+    ) {
+        let request = match *ask {
+            Ask::Begin { .. } => return out.answer(id, Answer::Refused(Refusal::Malformed)),
+            Ask::Inquire { .. } | Ask::ListInDoubt {} => {
+                let Some(token) = waiting.enter(id, &[]) else {
+                    return out.answer(id, Answer::Refused(Refusal::Busy));
+                };
+                return out.requests.push(match *ask {
+                    Ask::Inquire { transaction } => Request::Inquire { token, transaction },
+                    _ => Request::ListInDoubt { token },
+                });
+            }
+            Ask::DecideByHand {
+                transaction,
+                outcome,
+            } => {
+                let is_settled = settle(transaction, outcome);
+                // Only the true outcome acknowledges damage. The wrong decision may just be a retry
+                // after a lost response, which does not show that an operator has seen the damage.
+                if self.damaged.get(&transaction) == Some(&outcome) {
+                    self.damaged.remove(&transaction);
+                    Request::AcknowledgeDamage { transaction }
+                } else if is_settled {
+                    return out.answer(id, Answer::Done(encode(&Told::Heard {})));
+                } else {
+                    Request::DecideByHand {
+                        transaction,
+                        outcome,
+                    }
+                }
+            }
+            Ask::AcknowledgeDamage { transaction } => {
+                self.damaged.remove(&transaction);
+                Request::AcknowledgeDamage { transaction }
+            }
+        };
+        // The protocol does not respond to these requests, so follow up with `ListInDoubt` as a
+        // barrier: its response is held until all earlier forced records are durable. Responding
+        // sooner would confirm a decision that a crash, or the true outcome, could still undo.
+        let token = waiting.new_token();
+        self.decisions.insert(token, id);
+        out.requests.push(request);
+        out.requests.push(Request::ListInDoubt { token });
+    }
+
+    /// Handles the protocol's list of in-doubt transactions. `unsettled` is the resource's list.
+    pub(super) fn on_listed<P: Protocol>(
+        &mut self,
+        token: Token,
+        mut transactions: Vec<(Transaction, Vec<NodeId>)>,
+        unsettled: Vec<Transaction>,
+        waiting: &mut Waiting,
+        out: &mut Outbox<P>,
+    ) {
+        if let Some(id) = self.decisions.remove(&token) {
+            out.answer(id, Answer::Done(encode(&Told::Heard {})));
+        } else if let Some(id) = waiting.end(token) {
+            let to_settle = self.to_settle(unsettled).into_iter();
+            transactions.extend(to_settle.map(|transaction| (transaction, Vec::new())));
+            out.answer(id, Answer::Done(encode(&Told::InDoubt { transactions })));
+        }
+    }
+
+    /// The transactions that need an operator's attention, given those that the resource lists.
+    pub(super) fn to_settle(&self, mut unsettled: Vec<Transaction>) -> Vec<Transaction> {
+        unsettled.retain(|transaction| !self.damaged.contains_key(transaction));
+        unsettled.extend(self.damaged.keys());
+        unsettled
+    }
+
+    pub(super) fn abandon(&mut self, id: CallId) {
+        self.decisions.retain(|_, call| *call != id);
+    }
+}

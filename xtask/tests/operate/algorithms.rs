@@ -1,0 +1,110 @@
+//! Each operator command against each algorithm of the server: it works, or says why not.
+
+use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
+use std::{fs, time::Instant};
+
+const LOGS: &str = "raft multipaxos";
+const FIXED: &str = "paxos twophase threephase";
+const COMMITS: &str = "twophase threephase";
+
+/// A command, and the kinds of cluster that reject it, each with a part of the reason. It succeeds
+/// with all others.
+type Row = (&'static str, &'static [(&'static str, &'static str)]);
+
+#[rustfmt::skip]
+const WHILE_RUNNING: &[Row] = &[
+    ("inspect CONFIG", &[]),
+    ("kv key value CONFIG", &[(COMMITS, "`kv` is for")]),
+    ("kv key CONFIG", &[(COMMITS, "`kv` is for")]),
+    ("transactions --cluster old --at OWN", &[(LOGS, "no transactions"), ("paxos", "no transactions"), ("shards", "shards resolve")]),
+    ("transactions --cluster old --at OWN --settle 1:1:1=abort --node 1", &[(COMMITS, "not in doubt"), (LOGS, "is for"), ("paxos shards", "is for")]),
+    ("checksum CONFIG", &[(FIXED, "need raft"), ("shards", "without shards")]),
+    ("backup saved CONFIG", &[(FIXED, "only raft")]),
+    ("members --lead 1 CONFIG", &[(FIXED, "no leader"), ("shards", "its own leader")]),
+    ("members --promote 1 CONFIG", &[(FIXED, "fixed members")]),
+    ("members --add SPARE CONFIG", &[(FIXED, "fixed members"), ("shards", "initial nodes")]),
+    ("members --move 1=SPARE CONFIG", &[(FIXED, "[[peer]]"), (LOGS, "[[peer]]"), ("shards", "[[peer]]")]),
+    ("members --remove 1 CONFIG", &[(FIXED, "fixed members"), (LOGS, "only node 1"), ("shards", "only node 1")]),
+];
+
+#[rustfmt::skip]
+const WHILE_STOPPED: &[Row] = &[
+    ("certs old --renew", &[]),
+    ("node --check CONFIG", &[]),
+    ("wal old/data-1", &[]),
+    ("restore saved new --at SPARE", &[(FIXED, "saved"), ("shards", "init DIR --shards")]),
+    ("recover old/data-1", &[(FIXED, "replicated log"), ("shards", "restore a backup")]),
+    ("node --rejoin old CONFIG", &[(FIXED, "fixed members"), (LOGS, "other node"), ("shards", "other node")]),
+];
+
+fn check(kind: &str) {
+    let (directory, addresses) = (TestDir::new(kind), places(2));
+    let (own, spare) = (listed(&addresses[..1]), listed(&addresses[1..]));
+    let is_among = |kinds: &str| kinds.split(' ').any(|each| each == kind);
+    let run = |(command, rejections): &Row| {
+        let command = command.replace("CONFIG", "--config old/node-1.toml");
+        let command = command.replace("OWN", &own).replace("SPARE", &spare);
+        let rejection = rejections.iter().find(|(kinds, _)| is_among(kinds));
+        let (status, expected) = rejection.map_or((0, ""), |(_, reason)| (2, reason));
+        let output = directory.ended(status, &command.split(' ').collect::<Vec<_>>());
+        assert!(output.contains(expected), "{command}: {output}");
+    };
+    let (flag, value) = match kind {
+        "shards" => ("--shards", "2"),
+        _ => ("--algorithm", kind),
+    };
+    directory.ended(0, &["init", "old", "--at", &own, flag, value]);
+    let mut cluster = Cluster::start(directory.0.join("old"), addresses[..1].to_vec());
+    let (inspect, deadline) = (
+        ["inspect", "--config", "old/node-1.toml"],
+        Instant::now() + PATIENCE,
+    );
+    while !directory.run(&inspect).status.success() {
+        assert!(Instant::now() < deadline, "the node does not start");
+    }
+    WHILE_RUNNING.iter().for_each(run);
+    if is_among(LOGS) {
+        run(&("members --remove 2 CONFIG", &[]));
+    }
+    cluster.stop_node(1);
+    WHILE_STOPPED.iter().for_each(run);
+
+    // Only a node that accepts `--rejoin` is advised to use it.
+    for entry in fs::read_dir(directory.0.join("old/data-1")).unwrap() {
+        let file = entry.unwrap().path();
+        if file.extension().is_some_and(|extension| extension == "wal") {
+            fs::remove_file(file).unwrap();
+        }
+    }
+    for command in [
+        &["wal", "old/data-1"][..],
+        &["node", "--config", "old/node-1.toml"],
+    ] {
+        let error = String::from_utf8(directory.run(command).stderr).unwrap();
+        assert_eq!(error.contains("rejoin"), !is_among(FIXED), "{error}");
+    }
+}
+
+macro_rules! each_command_works_or_says_why_not {
+    ($($kind:ident),*) => {$(
+        #[test]
+        fn $kind() {
+            check(stringify!($kind));
+        }
+    )*};
+}
+
+each_command_works_or_says_why_not!(paxos, multipaxos, raft, twophase, threephase, shards);
+
+#[test]
+fn no_command_creates_more_members_than_a_group_can_have() {
+    let directory = TestDir::new("too-many");
+    let addresses: Vec<_> = (1..=65).map(|port| format!("127.0.0.1:{port}")).collect();
+    let (too_many, most) = (addresses.join(","), addresses[..64].join(","));
+    for command in [&["init"][..], &["recover", "data", "--into"]] {
+        let error = directory.ended(2, &[command, &["new", "--at", &too_many]].concat());
+        assert!(error.contains("at most 64"), "{error}");
+        assert_eq!(directory.named("new"), 0);
+    }
+    directory.ended(0, &["init", "new", "--at", &most]);
+}
