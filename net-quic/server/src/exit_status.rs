@@ -52,16 +52,18 @@ pub fn one_line(error: &anyhow::Error) -> String {
     parts.join(": ")
 }
 
-/// Prints an error, if there is one, and returns the exit status.
+/// Prints an error, if there is one, flushes a node's log, and returns the exit status.
 pub fn status(result: anyhow::Result<u8>) -> ExitCode {
-    match result {
+    let status = match result {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
             crate::output::eshowln!("error: {}", one_line(&error));
             let refused = error.chain().any(|cause| cause.is::<Refusal>());
             ExitCode::from(if refused { REFUSED } else { FAILED })
         }
-    }
+    };
+    crate::stderr_queue::flush();
+    status
 }
 
 #[cfg(test)]

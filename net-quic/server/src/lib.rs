@@ -49,6 +49,7 @@ pub mod program;
 pub mod progress;
 #[doc(hidden)]
 pub mod quoted;
+mod stderr_queue;
 #[doc(hidden)]
 pub mod supervised;
 mod terminal;

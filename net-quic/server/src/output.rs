@@ -1,7 +1,10 @@
 //! Standard output for results, standard error for everything else. If the reader closes the pipe
 //! (`| head`), the command finishes its work, prints no error, and exits with its normal status.
 
-use crate::exit_status::{FAILED, refusal};
+use crate::{
+    exit_status::{FAILED, refusal},
+    stderr_queue,
+};
 use consensus_node_core::files;
 use std::{
     fmt,
@@ -18,15 +21,19 @@ pub fn write(text: fmt::Arguments<'_>) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
         Err(error) => {
             write_error(format_args!("error: cannot write the result: {error}\n"));
+            stderr_queue::flush();
             exit(FAILED.into())
         }
     }
 }
 
-/// Writes to standard error, ignoring failures.
+/// Writes to standard error, ignoring failures. In a node, this never blocks.
 pub fn write_error(text: fmt::Arguments<'_>) {
     // There is no other place to report a failure.
-    let _ = stderr().lock().write_fmt(text);
+    let _ = match stderr_queue::get() {
+        Some(mut queue) => queue.write_all(text.to_string().as_bytes()),
+        None => stderr().lock().write_fmt(text),
+    };
 }
 
 /// Creates or replaces a file atomically.

@@ -255,8 +255,11 @@ impl Cluster {
         self.start_logging(node, command, log.unwrap());
     }
 
-    fn start_logging(&mut self, node: u16, mut command: Command, log: impl Into<Stdio>) {
-        command.env_remove("RUST_LOG").stderr(log);
+    pub(crate) fn start_logging(&mut self, node: u16, mut command: Command, log: impl Into<Stdio>) {
+        if command.get_envs().all(|(name, _)| name != "RUST_LOG") {
+            command.env_remove("RUST_LOG");
+        }
+        command.stderr(log);
         if command.get_args().len() == 0 {
             command.arg("node");
         }

@@ -13,6 +13,7 @@ mod groups;
 mod kubernetes;
 mod large;
 mod leaders;
+mod logging;
 mod lost_disks;
 mod members;
 mod misconfigured;

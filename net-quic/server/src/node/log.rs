@@ -1,6 +1,6 @@
 //! The node's log on standard error: warnings and errors, or what `RUST_LOG` selects.
 
-use crate::terminal::Terminal;
+use crate::{stderr_queue, terminal::Terminal};
 use std::env;
 use tracing_subscriber::{
     EnvFilter,
@@ -29,12 +29,12 @@ const MODULES: [&str; 12] = [
 pub(super) fn start() {
     let text = env::var_os(VARIABLE).unwrap_or_default();
     let (filter, mistakes) = filter(&text.to_string_lossy());
+    let queue = stderr_queue::start();
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(Terminal::of_errors().has_colours)
-        .with_writer(std::io::stderr)
-        // Drop lines that cannot be written because the terminal or pipe is gone. Reporting that on
-        // standard error would panic and stop the node.
+        .with_writer(move || queue)
+        // These reports would bypass the queue.
         .log_internal_errors(false)
         .init();
     for mistake in mistakes {
