@@ -12,6 +12,7 @@ use crate::{
     fault::FaultKind,
     log::{Eviction, Run},
     majority,
+    options::NamedOption,
     service::Service,
 };
 use alloc::{format, string::String, vec, vec::Vec};
@@ -372,6 +373,13 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     #[must_use]
     fn cluster_settings(options: &Self::Options) -> Vec<(&'static str, String)> {
         let _ = options;
+        Vec::new()
+    }
+
+    /// The options that flags, scenarios, node files and [programs](crate::options::apply) can set
+    /// by name. Default: none.
+    #[must_use]
+    fn named_options() -> Vec<NamedOption<Self::Options>> {
         Vec::new()
     }
 

@@ -159,6 +159,7 @@ mod ids;
 mod ignored_in_eq;
 pub mod log;
 mod log_clock;
+pub mod options;
 mod protocol;
 pub mod quantity;
 mod quorum;

@@ -21,6 +21,7 @@ use consensus_core::{
     admission::{OwnDisk, Roster},
     contract::replicated_log::{Event, History, Member, Membership, Request},
     log::{Eviction, Run},
+    options::apply_in_scenario,
     service::{
         Churn,
         key_value::KeyValue,
@@ -28,10 +29,6 @@ use consensus_core::{
     },
 };
 use core::{ops::RangeInclusive, time::Duration};
-
-/// The names that [`Options::set`] accepts, for its error messages.
-const OPTIONS: &str = "elections, parallel_write, alpha, lease_ms, learners, phase1, phase2, \
-    append_bytes_max, inflight_accepts_max, keep_bytes";
 
 impl Options {
     /// Scales all election timing by `shortest`; the defaults correspond to 150 ms. A leader is
@@ -47,35 +44,25 @@ impl Options {
 
     /// Sets one option by name, in the syntax of a scenario's first step: `alpha=4`,
     /// `elections=off`.
+    /// Accepts every [named option](consensus_core::options).
     ///
     /// # Errors
     /// A message for the user if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let switch = || match value {
-            "on" => Ok(true),
-            "off" => Ok(false),
-            _ => Err(format!("`{name}` is on or off, not `{value}`")),
-        };
         let number = || {
-            let number = value.parse::<usize>();
-            number.map_err(|_| format!("`{name}` is a number, not `{value}`"))
+            value
+                .parse()
+                .map_err(|_| format!("`{value}` is not a number"))
         };
-        match name {
-            "elections" => self.elections = switch()?,
-            "parallel_write" => self.parallel_write = switch()?,
-            "alpha" => self.alpha = number()? as u64,
-            "lease_ms" => self.lease = Some(Duration::from_millis(number()? as u64)),
-            "learners" => self.learners = number()?,
-            "phase1" => self.phase1 = Some(number()?),
-            "phase2" => self.phase2 = Some(number()?),
-            "append_bytes_max" => self.append_bytes_max = number()?,
-            "inflight_accepts_max" => self.inflight_accepts_max = number()?,
-            "keep_bytes" => self.keep_bytes = number()?,
-            _ => {
-                return Err(format!(
-                    "`{name}` is not an option of multipaxos; there are {OPTIONS}"
-                ));
-            }
+        match (name, value) {
+            ("elections", "on" | "off") => self.elections = value == "on",
+            ("elections", _) => return Err(format!("`{name}` is on or off, not `{value}`")),
+            ("learners", _) => self.learners = number()?,
+            _ => apply_in_scenario::<MultiPaxos>(
+                self,
+                (name, value),
+                "elections=on|off, learners=N",
+            )?,
         }
         Ok(())
     }
@@ -108,6 +95,10 @@ impl Algorithm for MultiPaxos {
             learners: all.collect(),
         };
         Config::joining(node, membership, options.clone()).map_err(|error| error.to_string())
+    }
+
+    fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
+        crate::named_options::all()
     }
 
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> Self::Service {

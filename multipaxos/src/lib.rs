@@ -208,6 +208,7 @@ mod invariant;
 mod leader;
 mod lease;
 mod message;
+mod named_options;
 mod node;
 mod promises;
 mod quiescence;

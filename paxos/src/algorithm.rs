@@ -31,6 +31,10 @@ impl Algorithm for Paxos {
         ]
     }
 
+    fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
+        crate::named_options::all()
+    }
+
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> RegisterService {
         RegisterService::new(node, options.service)
     }

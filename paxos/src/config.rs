@@ -1,8 +1,8 @@
 //! Node configuration, validated on construction.
 
 use crate::Backoff;
-use alloc::{format, string::String};
-use consensus_core::{Flexible, Members, NodeId, QuorumError};
+use alloc::string::String;
+use consensus_core::{Flexible, Members, NodeId, QuorumError, options::apply_in_scenario};
 use core::time::Duration;
 
 /// Cluster-wide options.
@@ -55,29 +55,16 @@ pub struct Options {
     pub fault: Option<PlantedBug>,
 }
 
-/// The options that [`Options::set`] accepts, for its error message.
-const OPTIONS: &str = "thrifty, phase1=N, phase2=N";
-
 impl Options {
     /// Sets an option by the name used in scenario files: `thrifty`, `phase1=2`, `phase2=2`.
+    /// Accepts every [named option](consensus_core::options).
     ///
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let number = || {
-            value
-                .parse()
-                .map_err(|_| format!("`{value}` is not a number"))
-        };
         match (name, value) {
             ("thrifty", "") => self.thrifty = true,
-            ("phase1", _) => self.phase1 = Some(number()?),
-            ("phase2", _) => self.phase2 = Some(number()?),
-            _ => {
-                return Err(format!(
-                    "`{name}={value}` is not an option of paxos; choose from {OPTIONS}"
-                ));
-            }
+            _ => apply_in_scenario::<crate::Paxos>(self, (name, value), "")?,
         }
         Ok(())
     }

@@ -131,6 +131,7 @@ mod config;
 mod invariant;
 mod learner;
 mod message;
+mod named_options;
 mod node;
 mod outcome;
 mod proposer;

@@ -15,6 +15,7 @@ use consensus_core::{
     contract::replicated_log::{Event, History, LogView, Member, Membership, Request, SnapshotId},
     log::{Eviction, Run},
     majority,
+    options::apply_in_scenario,
     service::{
         Churn,
         key_value::KeyValue,
@@ -77,10 +78,6 @@ impl Default for Options {
     }
 }
 
-/// The names that [`Options::set`] accepts, for its error messages.
-const OPTIONS: &str = "pre_vote, check_quorum, reads_anywhere, parallel_write, lease_percent, \
-    append_bytes_max, inflight_appends_max, keep_bytes";
-
 impl Options {
     /// Sets the election timeout to `shortest..=2 * shortest` and the heartbeat interval to a third of
     /// `shortest`: the proportions of the defaults.
@@ -95,33 +92,17 @@ impl Options {
 
     /// Sets one option by name, in the syntax of a scenario's first step: `pre_vote=off`,
     /// `keep_bytes=0`, `lease_percent=50`.
+    /// Accepts every [named option](consensus_core::options).
     ///
     /// # Errors
     /// A message for the user if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let switch = || match value {
-            "on" => Ok(true),
-            "off" => Ok(false),
-            _ => Err(alloc::format!("`{name}` is on or off, not `{value}`")),
-        };
-        let number = || {
-            let number = value.parse::<usize>();
-            number.map_err(|_| alloc::format!("`{name}` is a number, not `{value}`"))
-        };
-        match name {
-            "pre_vote" => self.pre_vote = switch()?,
-            "check_quorum" => self.check_quorum = switch()?,
-            "reads_anywhere" => self.reads_anywhere = switch()?,
-            "parallel_write" => self.parallel_write = switch()?,
-            "lease_percent" => self.lease_percent = u8::try_from(number()?).ok(),
-            "append_bytes_max" => self.append_bytes_max = number()?,
-            "inflight_appends_max" => self.inflight_appends_max = number()?,
-            "keep_bytes" => self.keep_bytes = number()?,
-            _ => {
-                return Err(alloc::format!(
-                    "`{name}` is not an option of raft; choose from {OPTIONS}"
-                ));
+        match (name, value) {
+            ("reads_anywhere", "on" | "off") => self.reads_anywhere = value == "on",
+            ("reads_anywhere", _) => {
+                return Err(alloc::format!("`{name}` is on or off, not `{value}`"));
             }
+            _ => apply_in_scenario::<Raft>(self, (name, value), "reads_anywhere=off|on")?,
         }
         Ok(())
     }
@@ -172,6 +153,10 @@ impl Algorithm for Raft {
         };
         config.validate().map_err(|error| error.to_string())?;
         Ok(config)
+    }
+
+    fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
+        crate::named_options::all()
     }
 
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> Self::Service {

@@ -183,6 +183,7 @@ mod identity;
 mod invariant;
 mod membership;
 mod message;
+mod named_options;
 mod node;
 #[cfg(feature = "faults")]
 mod planted_bug;

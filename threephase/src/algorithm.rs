@@ -35,6 +35,10 @@ impl Algorithm for ThreePhase {
         vec![("mode", format!("{:?}", options.mode).to_lowercase())]
     }
 
+    fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
+        crate::named_options::all()
+    }
+
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> CommitService {
         options.service.service(node, options.coordinator)
     }

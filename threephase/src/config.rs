@@ -1,9 +1,10 @@
 //! Node configuration, validated on construction.
 
 use crate::Epoch;
-use alloc::{format, string::String};
+use alloc::string::String;
 use consensus_core::{
-    Members, NodeId, contract::atomic_commit::Transaction, service::atomic_commit::Limits,
+    Members, NodeId, contract::atomic_commit::Transaction, options::apply_in_scenario,
+    service::atomic_commit::Limits,
 };
 use core::{ops::RangeInclusive, time::Duration};
 
@@ -75,24 +76,16 @@ impl Default for Options {
     }
 }
 
-/// The options that [`Options::set`] accepts, for its error message.
-const OPTIONS: &str = "mode=classic, mode=quorum, eager";
-
 impl Options {
     /// Sets an option by its name and value in scenario files.
+    /// Accepts every [named option](consensus_core::options).
     ///
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match (name, value) {
-            ("mode", "classic") => self.mode = Mode::Classic,
-            ("mode", "quorum") => self.mode = Mode::Quorum,
             ("eager", "") => self.eager = true,
-            _ => {
-                return Err(format!(
-                    "`{name}={value}` is not an option of threephase; choose from {OPTIONS}"
-                ));
-            }
+            _ => apply_in_scenario::<crate::ThreePhase>(self, (name, value), "")?,
         }
         Ok(())
     }

@@ -177,6 +177,7 @@ mod garbage;
 mod greeting;
 mod invariant;
 mod message;
+mod named_options;
 mod node;
 mod participant;
 mod parts;

@@ -27,6 +27,10 @@ impl Algorithm for TwoPhase {
         Config::new(node, members.clone(), options.clone()).map_err(|error| error.to_string())
     }
 
+    fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
+        crate::named_options::all()
+    }
+
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> CommitService {
         options.service.service(node, options.coordinator)
     }

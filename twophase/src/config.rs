@@ -3,7 +3,7 @@
 use alloc::{format, string::String, vec::Vec};
 use consensus_core::{
     DecodeError, Decoder, Field, Members, NodeId, contract::atomic_commit::Outcome,
-    service::atomic_commit::Limits,
+    options::apply_in_scenario, service::atomic_commit::Limits,
 };
 use core::{ops::RangeInclusive, time::Duration};
 
@@ -142,12 +142,9 @@ pub(crate) const LARGE_WORK: usize = 16 << 10;
 /// `vote_rounds`.
 const LARGE_WORK_ROUNDS: u32 = 5;
 
-/// The options of [`Options::set`], for its error message.
-const OPTIONS: &str = "presumption=abort, presumption=commit, presumption=nothing, remembered=N, \
-    running=N, vote-rounds=N, coordinator=any, one-phase=off, read-only=off";
-
 impl Options {
     /// Sets an option by its name and value in scenario files.
+    /// Accepts every [named option](consensus_core::options).
     ///
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
@@ -157,21 +154,14 @@ impl Options {
                 .parse()
                 .map_err(|_| format!("`{value}` is not a number"))
         };
+        let others = "remembered=N, running=N, vote-rounds=N";
         match (name, value) {
-            ("presumption", "abort") => self.presumption = Presumption::Abort,
-            ("presumption", "commit") => self.presumption = Presumption::Commit,
-            ("presumption", "nothing") => self.presumption = Presumption::Nothing,
             ("remembered", _) => self.remembered_max = number()?,
             ("running", _) => self.running_max = number()?,
             ("vote-rounds", _) => self.vote_rounds = number()? as u32,
-            ("coordinator", "any") => self.coordinator = None,
             ("one-phase", "off") => self.one_phase = false,
             ("read-only", "off") => self.read_only = false,
-            _ => {
-                return Err(format!(
-                    "`{name}={value}` is not an option of twophase; choose from {OPTIONS}"
-                ));
-            }
+            _ => apply_in_scenario::<crate::TwoPhase>(self, (name, value), others)?,
         }
         Ok(())
     }

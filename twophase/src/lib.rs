@@ -264,6 +264,7 @@ mod invariant;
 mod message;
 #[cfg(feature = "mysql")]
 pub mod mysql;
+mod named_options;
 mod node;
 mod one_phase;
 mod participant;

@@ -4,11 +4,7 @@
 use crate::node::config::Config;
 use consensus_core::storage::wal::FileSystem;
 use net_quic::Identity;
-use std::{
-    any::Any,
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 /// The features that only nodes under measurement have. The server contains none of their code.
 pub trait Harness: Sync {
@@ -17,14 +13,6 @@ pub trait Harness: Sync {
 
     /// Runs the baseline that `config` names, until SIGTERM.
     fn run_baseline(&self, config: &Config, identity: Identity) -> anyhow::Result<u8>;
-
-    /// Sets the options of a measured variant in `to`, the protocol options of `algorithm`.
-    fn apply_options(
-        &self,
-        algorithm: &str,
-        options: &BTreeMap<String, String>,
-        to: &mut dyn Any,
-    ) -> Result<(), String>;
 
     /// A file system into which the supervisor can inject faults.
     fn faulty_disk(&self) -> Arc<dyn FaultyDisk>;
@@ -58,12 +46,4 @@ pub(crate) fn harness(setting: &str) -> Result<&'static dyn Harness, String> {
 pub(crate) fn is_baseline(algorithm: &str) -> bool {
     let embedded = EMBEDDED_IN.get();
     embedded.is_some_and(|(_, harness)| harness.is_baseline(algorithm))
-}
-
-/// Sets the `[options]` of a configuration in the protocol options `to`.
-pub(crate) fn apply_options(config: &Config, to: &mut dyn Any) -> Result<(), String> {
-    if config.options.is_empty() {
-        return Ok(());
-    }
-    harness("[options]")?.apply_options(&config.algorithm, &config.options, to)
 }

@@ -1,5 +1,5 @@
-//! Additions to the `node` command for the nodes that `cluster` measures: baselines, protocol
-//! options and disk faults.
+//! Additions to the `node` command for the nodes that `cluster` measures: baselines and
+//! disk faults.
 
 mod baseline;
 mod disk;
@@ -8,12 +8,11 @@ use crate::{
     exit_status::refusal,
     node::config::Config,
     program::{FaultyDisk, Harness},
-    variant::{self, Options},
 };
 use bench::baseline::Baseline;
 use disk::BreakableFiles;
 use net_quic::Identity;
-use std::{any::Any, sync::Arc};
+use std::sync::Arc;
 
 /// The harness of `cargo xtask`.
 pub(crate) struct Benchmarks;
@@ -28,15 +27,6 @@ impl Harness for Benchmarks {
             Some(which) => baseline::run(which, config, identity),
             None => Err(refusal(format!("`{}` is not a baseline", config.algorithm))),
         }
-    }
-
-    fn apply_options(
-        &self,
-        algorithm: &str,
-        options: &Options,
-        to: &mut dyn Any,
-    ) -> Result<(), String> {
-        variant::apply_named(algorithm, options, to)
     }
 
     fn faulty_disk(&self) -> Arc<dyn FaultyDisk> {

@@ -2,10 +2,10 @@
 
 mod known;
 
-pub(crate) use known::apply as apply_named;
+pub(crate) use consensus_node::node::uses_lease;
+pub(crate) use known::apply;
 
 use crate::{algorithms, exit_status::refusal};
-use consensus_core::runtime::Runnable;
 use std::{collections::BTreeMap, fmt};
 
 /// Option names and their values.
@@ -107,30 +107,16 @@ fn parse_one(word: &str, names: &[&'static str], defaults: Defaults) -> Result<V
     Ok(Variant { algorithm, options })
 }
 
-/// Sets the options of a variant in the options of the protocol `A`.
-///
-/// # Errors
-/// A message that names an option or a value that `A` does not have.
-pub(crate) fn apply<A: Runnable>(options: &Options, to: &mut A::Options) -> Result<(), String> {
-    known::apply(A::NAME, options, to)
-}
-
 /// Whether the options set quorum sizes, which fit only some cluster sizes.
 pub(crate) fn sets_quorums(options: &Options) -> bool {
     options.contains_key("phase1") || options.contains_key("phase2")
-}
-
-/// Whether the leader serves reads from a lease.
-pub(crate) fn uses_lease(options: &Options) -> bool {
-    options.get("reads").is_some_and(|reads| reads == "lease")
-        || options.contains_key("lease_percent")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use bench::algorithms::NAMES;
-    use consensus_core::service::locks::LockPolicy;
+    use consensus_core::{runtime::Runnable, service::locks::LockPolicy};
 
     fn names(list: &str, defaults: Defaults) -> Result<Vec<String>, String> {
         let variants = parse(list, NAMES, defaults).map_err(|error| error.to_string())?;

@@ -183,12 +183,8 @@ struct CheckProtocol<'a> {
 }
 
 impl PlacedVisitor for CheckProtocol<'_> {
-    fn visit<A: Runnable>(&mut self, mut options: A::Options) {
+    fn visit<A: Runnable>(&mut self, options: A::Options) {
         let node = NodeId(self.config.node);
-        if self.config.supervisor.is_some() {
-            let applied = program::apply_options(self.config, &mut options);
-            self.problems.extend(applied.err());
-        }
         if let Some(initial_members) = &self.initial_members
             && let Err(why) = A::config(&options, initial_members, node)
         {

@@ -8,6 +8,7 @@ mod format;
 mod identity_reload;
 mod inspection;
 mod log;
+mod protocol_options;
 mod references;
 mod rejoin;
 mod reload;
@@ -21,6 +22,8 @@ pub(crate) use cluster_settings::check_routing;
 pub(crate) use data_directory::advice;
 pub use format::format;
 pub use inspection::{GroupInspection, Inspection};
+pub(crate) use protocol_options::initial_options;
+pub use protocol_options::{apply_options, uses_lease};
 pub use rejoin::Rejoin;
 pub use reload::Reloader;
 pub use renewal::renew;
@@ -42,6 +45,7 @@ use consensus_node_core::{
 };
 
 use net_quic::Identity;
+use protocol_options::{CheckOptions, WithOptions};
 use serve::Reloads;
 use std::{any::Any, marker::PhantomData, path::Path, time::Duration};
 
@@ -104,6 +108,7 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
         return Err(wrong(no_coordinator(&config)));
     }
     check::before_start(&config, &identity).map_err(wrong)?;
+    protocol_options::warn_of_classic_mode(&config);
     // Rejoining renames the data directory, so it comes after all checks of the configuration.
     if let Some(operator) = &flags.rejoin {
         config = crate::operate::run(readmit::<R>(Rejoin::new(&flags.config, config, operator)))?;
@@ -191,6 +196,11 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
             config.groups
         ));
     }
+    let mut check = CheckOptions {
+        named: &config.options,
+        problems: &mut problems,
+    };
+    visit_without_options::<R>(config, &mut check);
     problems
 }
 
@@ -217,6 +227,11 @@ impl PlacedVisitor for NoopVisitor {
 /// Visits the algorithm of a configuration, with its options. False when its coordinator cannot be where the
 /// configuration places it.
 fn visit<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {
+    let named = &config.options;
+    visit_without_options::<R>(config, &mut WithOptions { named, visitor })
+}
+
+fn visit_without_options<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {
     let coordinator = Coordinator::from(config.coordinator);
     let mut choices = LogChoices::default();
     let snapshot_bytes = usize::try_from(config.snapshot_bytes).unwrap_or(usize::MAX);
@@ -258,11 +273,9 @@ struct Run<R> {
 }
 
 impl<R: Registry> PlacedVisitor for Run<R> {
-    fn visit<A: Runnable>(&mut self, mut options: A::Options) {
+    fn visit<A: Runnable>(&mut self, options: A::Options) {
         if let Some((config, identity, flags, reloads)) = self.parts.take() {
-            self.result = program::apply_options(&config, &mut options)
-                .map_err(refusal)
-                .and_then(|()| serve::run::<R, A>(config, identity, options, &flags, reloads));
+            self.result = serve::run::<R, A>(config, identity, options, &flags, reloads);
         }
     }
 }

@@ -188,6 +188,12 @@ fn set_election_timeout<R: Registry, A: Runnable>(
     if !config.has_election_timeout() {
         return tracing::error!("election_timeout is for raft and multipaxos");
     }
+    if super::uses_lease(&config.options) {
+        return tracing::error!(
+            "the old election_timeout stays in use, because leases depend on it: change it with \
+             the two rolling restarts in docs/operating/settings.md"
+        );
+    }
     let wanted = Config {
         election_timeout: new.election_timeout,
         ..config.clone()
@@ -195,7 +201,7 @@ fn set_election_timeout<R: Registry, A: Runnable>(
     let Some(options) = options::<R, A>(&wanted) else {
         return;
     };
-    // The configuration file cannot enable leases.
+    // A node without leases exchanges no messages with a leader that uses them.
     match replicas
         .iter()
         .try_for_each(|(_, replica)| replica.set_timeouts(&options, Leases::Off))
@@ -315,6 +321,7 @@ fn restart_changes(now: &Config, new: &Config) -> Vec<&'static str> {
         ("workers", now.workers == new.workers),
         ("idle_poll", now.idle_poll == new.idle_poll),
         ("apply_apart", now.apply_apart == new.apply_apart),
+        ("options", now.options == new.options),
         ("link", now.link == new.link),
     ])
 }

@@ -4,7 +4,7 @@ use crate::{
     exit_status::{DONE, refusal, refused},
     flags::FoundFlags,
     names,
-    node::{SHARDED, config, write_number},
+    node::{SHARDED, config, initial_options, write_number},
     program,
     quoted::quoted,
 };
@@ -46,7 +46,8 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let _signals = crate::interrupt::Handler::install()?;
     let cluster = ClusterDir::open_or_create(dir, &places).map_err(refused)?;
     let shards = flags.shards.map(|shards| format!("shards = {shards}\n"));
-    finish(&cluster, dir, (name, &shards.unwrap_or_default()), hosts)?;
+    let settings = shards.unwrap_or_default() + initial_options(name);
+    finish(&cluster, dir, (name, &settings), hosts)?;
     if flags.disks_later {
         without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(

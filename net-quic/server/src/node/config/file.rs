@@ -94,9 +94,6 @@ impl Config {
             }
             return problems;
         }
-        if !self.options.is_empty() {
-            problems.push("[options] is for nodes that `cluster` starts; remove it".to_owned());
-        }
         if self.listen.port() == 0 {
             problems.push("listen: port 0 requires a supervisor; choose a fixed port".to_owned());
         }

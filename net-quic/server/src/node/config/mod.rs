@@ -45,6 +45,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 /// idle_poll = "1ms"                   # busy-poll after each command; off by default
 /// apply_apart = true                  # apply commands on a separate task; off by default
 /// commit_delay = "2ms"                # delay calls to batch them; off by default
+/// options = { phase2 = 2 }            # protocol options, by the names of `--algorithm`
 /// joins = "founds"                    # or "new", or { again = 1234 }: see `--rejoin`
 /// disk = "0e5f…"                      # this node's disk ID, written by `--format`
 ///
@@ -157,9 +158,12 @@ pub struct Config {
     /// The ID of the disk that was formatted for this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
-    /// Protocol options of the variant that `cluster` measures. Accepted only under a supervisor,
-    /// which gives all nodes the same ones.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// [Named options](consensus_core::options) of the protocol. The same on all nodes.
+    #[serde(
+        default,
+        deserialize_with = "units::options",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub options: BTreeMap<String, String>,
     /// The node's certificate and key, and the CA that it trusts.
     pub identity: IdentityFiles,

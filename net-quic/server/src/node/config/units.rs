@@ -3,7 +3,7 @@
 use crate::flags::value;
 use consensus_core::quantity;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// A duration with its unit, such as `"2s"`; more than zero.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
@@ -61,6 +61,22 @@ pub(super) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Resu
 /// A [`count`] for an optional key.
 pub(super) fn some_count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<usize>, D::Error> {
     count(from).map(Some)
+}
+
+/// Named options. Numbers need no quotes, and `true` and `false` mean `on` and `off`.
+pub(super) fn options<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    let as_text = |(name, value)| match value {
+        toml::Value::String(text) => (name, text),
+        toml::Value::Boolean(true) => (name, "on".to_owned()),
+        toml::Value::Boolean(false) => (name, "off".to_owned()),
+        other => (name, other.to_string()),
+    };
+    Ok(toml::Table::deserialize(from)?
+        .into_iter()
+        .map(as_text)
+        .collect())
 }
 
 /// A value of any type as text, so that every mistake gets the parser's message and its example.

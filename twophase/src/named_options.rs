@@ -1,0 +1,34 @@
+//! The options that can be set [by name](consensus_core::options).
+
+use crate::{Options, Presumption};
+use alloc::{vec, vec::Vec};
+use consensus_core::{
+    NodeId,
+    options::{LOCK_POLICIES, NamedOption, lock_policy},
+};
+
+type Named = NamedOption<Options>;
+
+pub(crate) fn all() -> Vec<Named> {
+    vec![
+        Named::choice("locks", LOCK_POLICIES, |options, value| {
+            options.service.policy = lock_policy(value)
+        }),
+        Named::choice("coordinator", "first|any", |options, value| {
+            options.coordinator = (value == "first").then_some(NodeId(1))
+        }),
+        Named::choice("presumption", "abort|commit|nothing", |options, value| {
+            options.presumption = match value {
+                "commit" => Presumption::Commit,
+                "nothing" => Presumption::Nothing,
+                _ => Presumption::Abort,
+            };
+        }),
+        Named::choice("one_phase", "on|off", |options, value| {
+            options.one_phase = value == "on"
+        }),
+        Named::choice("read_only", "on|off", |options, value| {
+            options.read_only = value == "on"
+        }),
+    ]
+}
