@@ -5,7 +5,8 @@ use super::simulated;
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident => $name:literal,)*) => {
-        /// A bug outside the protocols. Each comment names the commit that fixed it.
+        /// A bug outside the protocols. Each comment names the commit that fixed it, or the last
+        /// release that had it.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub enum NodeBug {
@@ -46,6 +47,16 @@ bugs! {
     ForgottenSessionLimit => "forgotten-session-limit",
     /// A backup gives up when its source fails, although other nodes could serve it (`456f9abb`).
     SingleBackupSource => "single-backup-source",
+    /// Peers judge a disk only by its boot number, so an old copy passes as a restart (0.1.2).
+    OldCopy => "old-copy",
+    /// A clone with all of the original's records displaces the running original (0.1.2).
+    RunningClone => "running-clone",
+    /// A replica is ready once it has applied its own commit index, not the leader's (0.1.2).
+    ReadyWhileBehind => "ready-while-behind",
+    /// A node stays ready while its disk completes no write (0.1.2).
+    ReadyWithHungDisk => "ready-with-hung-disk",
+    /// A node starts with other quorum sizes or another α than its log was written with (0.1.2).
+    ChangedSetting => "changed-setting",
 }
 
 impl NodeBug {

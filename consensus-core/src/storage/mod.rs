@@ -136,6 +136,19 @@ pub enum DiskFailure {
         /// The path of the data directory.
         dir: String,
     },
+    /// The data directory is a copy, and the original has run since it was taken. The copy lacks
+    /// the votes and acknowledgements of that time, so no quorum may count it.
+    #[error(
+        "the data directory {dir} is an old copy or a clone, so the node does not run on it: \
+         {evidence}. Delete a clone; otherwise put the newest directory back or, if the group is a \
+         replicated log, have it readmit the node (`--rejoin`). See docs/operating/old-copy.md"
+    )]
+    OldCopy {
+        /// The path of the data directory.
+        dir: String,
+        /// Which node has detected it, and how.
+        evidence: String,
+    },
 }
 
 /// Receives a disk's reports. Called on the disk's thread; must not block.

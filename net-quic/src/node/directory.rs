@@ -42,7 +42,10 @@ pub(super) struct DataDirectory {
     pub(super) dir: PathBuf,
 }
 
-fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> StartError {
+pub(super) fn failed(
+    operation: &'static str,
+    file: &Path,
+) -> impl FnOnce(io::Error) -> StartError + use<> {
     let file = file.to_owned();
     move |source| {
         StartError::Log(OpenError::Io {

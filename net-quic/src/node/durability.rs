@@ -1,6 +1,6 @@
 //! Opens a node's storage, either a write-ahead log or memory.
 
-use super::{StartError, random_u64};
+use super::{StartError, directory::DataDirectory, old_copy::LineageStore, random_u64};
 use consensus_core::platform;
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
@@ -62,6 +62,8 @@ pub(super) struct Opened {
     /// The last LSN of each group.
     pub(super) lasts: BTreeMap<GroupId, Lsn>,
     pub(super) report: wal::Report,
+    /// `None` in memory.
+    pub(super) lineage: Option<Arc<LineageStore>>,
 }
 
 impl Opened {
@@ -92,14 +94,22 @@ pub(super) async fn open(
             records: BTreeMap::new(),
             lasts: BTreeMap::new(),
             report: wal::Report::default(),
+            lineage: None,
         });
     };
     // Opening reads the whole log, so keep it off the runtime's worker threads.
-    let completion = reports.completion();
-    let (opened, records) = run_blocking(move || {
-        let bytes_max = Eviction::BYTES_DEFAULT;
-        let opened = Wal::open_within(files, &dir, identity, options, completion, bytes_max)?;
-        Ok(opened)
+    let log_reports = reports.clone();
+    let (opened, records, lineage) = run_blocking(move || {
+        let directory = DataDirectory {
+            files: Arc::clone(&files),
+            dir: dir.clone(),
+        };
+        let lineage = LineageStore::new(directory, log_reports)?;
+        let (completion, bytes_max) = (lineage.completion(), Eviction::BYTES_DEFAULT);
+        let (opened, records) =
+            Wal::open_within(files, &dir, identity, options, completion, bytes_max)?;
+        lineage.record_start(&opened)?;
+        Ok((opened, records, lineage))
     })
     .await?;
     let lasts = opened.groups().collect();
@@ -110,6 +120,7 @@ pub(super) async fn open(
         records,
         lasts,
         report: opened.report,
+        lineage: Some(lineage),
     })
 }
 

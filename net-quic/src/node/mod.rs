@@ -34,6 +34,7 @@ mod assembly;
 mod backup;
 mod bootstrap;
 mod calls;
+mod checked_file;
 mod checksums;
 mod dedicated;
 mod directory;
@@ -51,7 +52,7 @@ mod liveness;
 mod membership;
 #[cfg(feature = "monitor")]
 mod monitor;
-
+mod old_copy;
 mod participation;
 mod preference;
 #[cfg(feature = "monitor")]
@@ -71,6 +72,7 @@ pub(crate) use founding::found;
 pub use founding::{check, name_disks};
 pub use host::{GroupState, Host, HostSettings, HostedGroup, ReplicaSettings};
 pub use joins::Joins;
+pub use old_copy::check_not_old_copy;
 pub use participation::cluster_settings;
 pub use replica::{LogProtocol, ReplicaNode, start_replica};
 pub use settings::Settings;

@@ -71,6 +71,7 @@ pub fn check_stored<A: Runnable>(
     initial_members: &Members,
     options: &A::Options,
 ) -> Result<(), StartError> {
+    super::check_not_old_copy(&log.dir)?;
     let expected = ExpectedBootstrap {
         protocol: A::NAME,
         initial_members: initial_members.clone(),

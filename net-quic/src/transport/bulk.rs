@@ -106,6 +106,11 @@ pub(crate) enum TransferMessage {
         /// The disk with which the group's membership lists the asking node.
         listed: Option<DiskId>,
     },
+    AskLog,
+    Log {
+        /// The process still owns its data directory, and is not known to run on a copy.
+        is_open: bool,
+    },
 }
 
 codec! {
@@ -122,6 +127,8 @@ codec! {
         10 since 1 Bulk => Room { is_free },
         11 since 1 Bulk => AskDisk { group },
         12 since 1 Bulk => Disk { first, of_group, listed },
+        20 since 1 Bulk => AskLog {},
+        21 since 1 Bulk => Log { is_open },
     }
 }
 

@@ -12,7 +12,8 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, time::Dur
 /// - 3: backups.
 /// - 4: clients can address one of several groups.
 /// - 5: nodes compare their settings, and confirm each other's disks at bootstrap.
-pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=5;
+/// - 6: nodes detect old copies and clones of each other's data directories.
+pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=6;
 
 /// Configuration of a node's endpoint.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ use crate::transport::frame::Frames;
 use crate::transport::group::Delivered;
 use crate::transport::handshake::{CloseReason, Established};
 use crate::transport::hello::Admission;
+use crate::transport::lineage::{exchange as lineage, witness::PeerPosition};
 use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, place};
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
@@ -15,7 +16,10 @@ use consensus_core::platform;
 use consensus_core::{Class, Decoder, Field, GroupId};
 use quinn::{Connection, ConnectionError, RecvStream};
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 use tokio::{
@@ -30,19 +34,35 @@ const REPLACED_LINGER: Duration = Duration::from_secs(1);
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     connection: Connection,
-    established: Established,
+    mut established: Established,
     is_ours: bool,
 ) {
     let node = established.hello.node;
     let peer = shared.enter(node);
-    match attach(shared, &connection, &peer, &established, is_ours).await {
-        Ok(epochs) => {
+    let attached = async {
+        let position = lineage::run(shared, &connection, &peer, &mut established).await?;
+        let epochs = attach(shared, &connection, &peer, &established, is_ours).await?;
+        Ok::<_, CloseReason>((epochs, position))
+    };
+    match attached.await {
+        Ok((epochs, position)) => {
             shared.stats.add(Counter::PeersConnected, 1);
             bulk::admit(&connection, &shared.limits);
             tracing::info!(peer = %node, boot = %established.hello.boot, "connected");
-            let close_reason =
-                serve(shared, &connection, &peer, established, epochs, is_ours).await;
+            let close_reason = serve(
+                shared,
+                &connection,
+                &peer,
+                established,
+                epochs,
+                position,
+                is_ours,
+            )
+            .await;
+            lineage::check_close_reason(shared, &connection, node);
             if peer.lose_connection(&connection, epochs) {
+                // The peer may have stopped to be restored from a copy, so store its position now.
+                shared.witness.changed.notify_one();
                 match graceful_close_reason(&connection) {
                     Some(why) => {
                         shared.stats.add(close_reason.counter, 1);
@@ -62,7 +82,15 @@ pub(crate) async fn run(
                 close_reason.close(&connection, &shared.stats, node);
             }
         }
-        Err(close_reason) => close_reason.close(&connection, &shared.stats, node),
+        Err(close_reason) => {
+            lineage::check_close_reason(shared, &connection, node);
+            // A peer closes a connection whose hello is out of date, and dials again.
+            if graceful_close_reason(&connection).is_none()
+                || close_reason.counter != Counter::PeersLost
+            {
+                close_reason.close(&connection, &shared.stats, node);
+            }
+        }
     }
 }
 
@@ -115,9 +143,9 @@ async fn attach(
     );
     let taken = taken.map_err(|close_reason| {
         let counter = match close_reason {
-            ConnectionRejected::StaleBoot | ConnectionRejected::OldCopy { .. } => {
-                Counter::StaleBoot
-            }
+            ConnectionRejected::StaleBoot
+            | ConnectionRejected::Superseded
+            | ConnectionRejected::OldCopy { .. } => Counter::StaleBoot,
             ConnectionRejected::Rejected(_) | ConnectionRejected::UnknownJoined => {
                 Counter::OtherDisk
             }
@@ -174,6 +202,7 @@ async fn serve(
     peer: &Arc<Peer>,
     established: Established,
     epochs: [u64; 3],
+    position: PeerPosition,
     is_ours: bool,
 ) -> CloseReason {
     let mut tasks: JoinSet<Result<(), CloseReason>> = JoinSet::new();
@@ -206,8 +235,10 @@ async fn serve(
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
-                    let opened = Arc::clone(&opened);
-                    tasks.spawn(async move { read(&shared, &peer, source, stream, &opened).await });
+                    let (opened, position) = (Arc::clone(&opened), Arc::clone(&position));
+                    tasks.spawn(async move {
+                        read(&shared, &peer, source, &position, stream, &opened).await
+                    });
                 }
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
@@ -264,6 +295,7 @@ async fn read(
     shared: &Shared,
     peer: &Peer,
     source: Source,
+    position: &AtomicU64,
     mut stream: RecvStream,
     opened: &Mutex<[bool; 3]>,
 ) -> Result<(), CloseReason> {
@@ -302,6 +334,10 @@ async fn read(
         let mut bytes = 0;
         let mut count = 0;
         while let Some(frame) = frames.next()? {
+            if let Some(announced) = lineage::position_in(&frame) {
+                position.fetch_max(announced, Relaxed);
+                continue;
+            }
             bytes += frame.len() + crate::transport::frame::PREFIX;
             count += 1;
             let (to, message) = split(frame)?;

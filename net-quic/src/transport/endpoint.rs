@@ -15,7 +15,7 @@ use crate::transport::group::{Deliver, Inbound, Typed};
 use crate::transport::group_peers::Peers;
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
-
+use crate::transport::lineage::witness::Witness;
 use crate::transport::peer::PeerTable;
 use crate::transport::quota::Quota;
 use crate::transport::resolver::Resolver;
@@ -84,12 +84,16 @@ impl Endpoint {
     /// # Errors
     /// When the address cannot be bound, or the certificate names another node or cluster.
     pub fn bind(config: EndpointConfig) -> Result<Self, NetError> {
-        Self::bind_idle(config, Tenancy::Dedicated).inspect(Self::listen)
+        Self::bind_idle(config, Tenancy::Dedicated, Arc::default()).inspect(Self::listen)
     }
 
     /// Binds the socket, but accepts no connection before [`listen`](Self::listen). The caller can
     /// first set what admission depends on.
-    pub(crate) fn bind_idle(config: EndpointConfig, tenancy: Tenancy) -> Result<Self, NetError> {
+    pub(crate) fn bind_idle(
+        config: EndpointConfig,
+        tenancy: Tenancy,
+        witness: Arc<Witness>,
+    ) -> Result<Self, NetError> {
         let (name, limits) = (config.identity.name(), config.limits);
         if (name.cluster, name.role) != (config.cluster, Role::Node(config.node)) {
             return Err(NetError::WrongIdentity {
@@ -128,6 +132,7 @@ impl Endpoint {
             directory_writers: Arc::new(Semaphore::new(DIRECTORY_WRITERS as usize)),
             bootstrap: Arc::default(),
             cluster_settings: Arc::default(),
+            witness,
             handshakes: AtomicUsize::new(0),
             handshakes_by_address: Quota::default(),
             clients_by_certificate: Quota::default(),

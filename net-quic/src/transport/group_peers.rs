@@ -1,6 +1,7 @@
 //! The sending side of one group's transport.
 
 use crate::transport::flusher::{self, Touched};
+use crate::transport::lineage::exchange::announce_position;
 use crate::transport::peer::{CLASSES, Peer, place};
 use crate::transport::send_queue::Pushed;
 use crate::transport::shared::Shared;
@@ -83,6 +84,7 @@ impl<M: Wire> Peers<M> {
             return true;
         }
         let class = message.class();
+        announce_position(&self.shared, peer, place(class));
         let most = peer.frame_bytes_max.load(Relaxed) as usize;
         let pushed =
             peer.queues[place(class)].push(room.unwrap_or(most).min(most), |out, splices| {

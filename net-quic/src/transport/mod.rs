@@ -4,7 +4,7 @@
 //! Reading order:
 //!
 //! 1. Connecting: `hello`, `handshake`, `endpoint`, `shared`, `accept`; `address_book`, `resolver`,
-//!    `dial`.
+//!    `dial`. `lineage` rejects old copies and clones of a data directory.
 //! 2. Messages between nodes: `peer` (one remote node), `group_peers` and `host_peers` (the sending
 //!    side of one group), `send_queue`, `connection`, `group` (the receiving side).
 //!    `admission`, `cluster_settings` and `bootstrap` decide whether a group gets a peer's messages.
@@ -38,6 +38,7 @@ pub(crate) mod host_address;
 pub(crate) mod host_peers;
 
 mod last_room;
+pub(crate) mod lineage;
 pub(crate) mod link;
 pub(crate) mod open_calls;
 pub(crate) mod peer;

@@ -7,7 +7,8 @@
 //!    being counted as the member whose votes it has forgotten. On a shared host a group that
 //!    rejects the disk drops only its own messages: see [`AcceptedDisks`].
 //! 2. The boot number is not lower than one that was seen for the same disk. This rejects a stale
-//!    process, and an old copy of a data directory.
+//!    process. An old copy of a data directory is rejected earlier, by its
+//!    [lineage](super::lineage), if the peer's release sends one.
 //! 3. The connection wins the tie-break in [`Peer::adopt_connection`].
 //!
 //! The first check is repeated whenever the membership changes.
@@ -49,6 +50,8 @@ pub(crate) const fn place(class: Class) -> usize {
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) queues: [SendQueue; 3],
+    /// The position of this node's log that was last sent on each queue.
+    pub(crate) announced: [AtomicU64; 3],
     /// The newest wire version that both ends support.
     pub(crate) version: AtomicU8,
     /// The largest frame that the peer accepts.
@@ -168,17 +171,23 @@ pub(crate) enum ConnectionRejected {
     #[error(
         "the node runs on an old copy of its data folder: its boot number is {boot}, but {newest} \
          was connected before. This copy has lost votes, so stop the node and never start it on \
-         this copy again: put the newest directory back, or have the group readmit the node \
-         (`--rejoin`)"
+         this copy again: put the newest directory back or, if the group is a replicated log, \
+         have it readmit the node (`--rejoin`)"
     )]
     OldCopy { boot: Boot, newest: Boot },
+    #[error(
+        "a later start of the node has written records that this process lacks. If two copies of \
+         its data directory have run, stop both and see docs/operating/old-copy.md"
+    )]
+    Superseded,
     #[error(transparent)]
     Rejected(Rejection),
     /// The peer's release cannot claim a readmission, and this node's log may not contain it yet.
     #[error(
         "the node bootstrapped the group with another disk, and its release cannot say whether there was a \
          readmission: if the group has readmitted it, upgrade that node, and have another one \
-         lead until then (`members --lead`); if not, the node has to rejoin (`--rejoin`)"
+         lead until then (`members --lead`); if not, put its data directory back or, if the group is a \
+         replicated log, have it readmit the node (`--rejoin`)"
     )]
     UnknownJoined,
     #[error(
@@ -206,6 +215,7 @@ impl Peer {
         Self {
             node,
             queues: std::array::from_fn(|_| SendQueue::new(limits.queue_bytes)),
+            announced: Default::default(),
             version: AtomicU8::new(0),
             frame_bytes_max: AtomicU32::new(0),
             run: AtomicU64::new(0),
@@ -260,6 +270,22 @@ impl Peer {
         checked.err()?;
         self.run.store(0, Relaxed);
         state.forget()
+    }
+
+    /// Lets `disk` connect with any boot number. Returns the connection that the caller must close.
+    pub(crate) fn forget_boot(&self, disk: DiskId) -> Option<Connection> {
+        let mut state = self.state();
+        state.disk().filter(|known| *known == disk)?;
+        self.run.store(0, Relaxed);
+        state.boot = Boot(0);
+        state.current.take().map(|current| current.connection)
+    }
+
+    /// The current connection, if it belongs to a start of `disk` before `boot`.
+    pub(crate) fn connection_before(&self, disk: DiskId, boot: Boot) -> Option<Connection> {
+        let state = self.state();
+        let current = state.current.as_ref()?;
+        (state.disk() == Some(disk) && current.boot < boot).then(|| current.connection.clone())
     }
 
     /// Sets the peer's first disk, which ranks competing disks.
@@ -363,6 +389,9 @@ impl Peer {
             *epoch = attached;
             last.extend(unfinished);
         }
+        self.announced
+            .iter()
+            .for_each(|position| position.store(0, Relaxed));
         drop(state);
         self.changed.notify_waiters();
         Ok(Replaced {

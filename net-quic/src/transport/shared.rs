@@ -14,6 +14,7 @@ use crate::transport::group_view::GroupView;
 use crate::transport::handshake::{self, CloseReason};
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
+use crate::transport::lineage::witness::Witness;
 use crate::transport::link::LinkControl;
 use crate::transport::peer::PeerTable;
 use crate::transport::quota::Quota;
@@ -65,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) directory_writers: Arc<Semaphore>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) cluster_settings: Arc<ClusterSettings>,
+    pub(crate) witness: Arc<Witness>,
     pub(crate) handshakes: AtomicUsize,
     /// Handshakes in progress, per address.
     pub(crate) handshakes_by_address: Quota<IpAddr>,

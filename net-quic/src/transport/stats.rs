@@ -59,7 +59,8 @@ counters! {
     DroppedOversize => "dropped_oversize",
     /// Messages for a group that this node does not run.
     UnknownGroup => "unknown_group",
-    /// Frames and connections from an earlier incarnation of a peer that has restarted.
+    /// Frames and connections from an earlier incarnation of a peer that has restarted, and
+    /// connections from an old copy or a clone of its data directory.
     StaleBoot => "stale_boot",
     /// Connections rejected because of the peer's disk ID. On a node with many groups, also the
     /// messages of group 0 that were dropped for that reason.

@@ -172,7 +172,14 @@ async fn open(
         limits: settings.limits,
         link: settings.link,
     };
-    let endpoint = Endpoint::bind_idle(config, tenancy)?;
+    let witness = opened
+        .lineage
+        .as_ref()
+        .map(|store| Arc::clone(&store.witness));
+    let endpoint = Endpoint::bind_idle(config, tenancy, witness.unwrap_or_default())?;
+    if let Some(store) = opened.lineage {
+        store.follow(&endpoint);
+    }
     if let Some(root) = &metadata.root {
         root.announce_disks_to(&endpoint);
     }

@@ -87,6 +87,10 @@ fn answer(shared: &Shared, from: NodeId, asked: &TransferMessage) -> Option<Tran
     if let TransferMessage::AskDisk { group } = asked {
         return Some(shared.disk_on_record(from, *group));
     }
+    if *asked == TransferMessage::AskLog {
+        let is_open = shared.witness.is_log_open() && shared.witness.evidence().is_none();
+        return Some(TransferMessage::Log { is_open });
+    }
     let (TransferMessage::AskLimit { group } | TransferMessage::AskRoom { group }) = asked else {
         return None;
     };

@@ -176,7 +176,7 @@ async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
 }
 
 fn bind_shared(authority: &ClusterCa) -> Endpoint {
-    let endpoint = Endpoint::bind_idle(config(authority), Tenancy::Shared).unwrap();
+    let endpoint = Endpoint::bind_idle(config(authority), Tenancy::Shared, Arc::default()).unwrap();
     endpoint.listen();
     endpoint
 }

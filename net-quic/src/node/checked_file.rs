@@ -1,0 +1,71 @@
+//! Small files that are replaced as a whole, and end with a checksum.
+
+use super::{
+    StartError,
+    directory::{DataDirectory, failed, replace_file},
+};
+use bytes::Bytes;
+use consensus_core::{Wire, storage::wal::FileSystem};
+use ring::digest::{SHA256, digest};
+use std::{
+    io::{self, ErrorKind},
+    path::Path,
+};
+
+const CHECKSUM_BYTES: usize = 8;
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// One kind of such a file.
+pub(super) struct CheckedFile {
+    pub(super) name: &'static str,
+    /// The advice for an operator whose file is damaged.
+    pub(super) remedy: &'static str,
+}
+
+impl CheckedFile {
+    /// Returns `None` if `dir` has no such file. Blocks on the disk.
+    pub(super) fn read<T: Wire>(
+        &self,
+        files: &dyn FileSystem,
+        dir: &Path,
+    ) -> Result<Option<T>, StartError> {
+        let path = dir.join(self.name);
+        let mut bytes = match files.read(&path, FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => Bytes::from(read.map_err(failed("read", &path))?),
+        };
+        let checksum = bytes.split_off(bytes.len().saturating_sub(CHECKSUM_BYTES));
+        let is_intact = digest(&SHA256, &bytes).as_ref()[..CHECKSUM_BYTES] == checksum[..];
+        match T::decode(bytes) {
+            Ok(content) if is_intact => Ok(Some(content)),
+            _ => {
+                let damage = format!("it is damaged. {}", self.remedy);
+                Err(failed("read", &path)(io::Error::new(
+                    ErrorKind::InvalidData,
+                    damage,
+                )))
+            }
+        }
+    }
+
+    /// Replaces the file atomically and durably. Blocks on the disk.
+    pub(super) fn write(&self, directory: &DataDirectory, content: &impl Wire) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        content.encode(&mut bytes);
+        let checksum = digest(&SHA256, &bytes);
+        bytes.extend_from_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
+        let temporary = format!("{}.new", self.name);
+        replace_file(
+            &*directory.files,
+            &directory.dir,
+            (self.name, &temporary),
+            &bytes,
+        )
+    }
+}
+
+/// Whether a write has failed for lack of space.
+pub(super) fn is_disk_full(error: &io::Error) -> bool {
+    use ErrorKind::{QuotaExceeded, StorageFull, WriteZero};
+    matches!(error.kind(), StorageFull | QuotaExceeded | WriteZero)
+}

@@ -1,0 +1,305 @@
+//! Stores the [lineages](crate::transport::lineage) of a node and its peers, and keeps a node
+//! stopped once it is known to run on an old copy or a clone of its data directory.
+//!
+//! No request waits for these files. A lineage that is stored late, or not at all, only weakens the
+//! evidence: it never causes a false alarm.
+
+use super::{
+    StartError,
+    checked_file::{CheckedFile, is_disk_full},
+    directory::{DataDirectory, failed},
+    random_u64,
+};
+use crate::{
+    Endpoint,
+    transport::lineage::{
+        Lineage, Relation, Start,
+        witness::{PeerDisk, Witness},
+    },
+};
+use consensus_core::{
+    DiskId, GroupId, Lsn, codec, platform,
+    runtime::{NodeError, SharedReports},
+    storage::{
+        Completion, DiskFailure,
+        wal::{FileSystem, Opened, RealFileSystem},
+    },
+};
+use std::{
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+const LINEAGE: CheckedFile = CheckedFile {
+    name: "lineage",
+    remedy: "Delete it; this node then forgets how far its peers had written",
+};
+/// Keeps the node from starting, and holds the evidence as text.
+const MARKER: &str = "old-copy";
+/// Created by an operator who has repaired the consequences of the lost records.
+const ACCEPTANCE: &str = "accept-old-copy";
+const MARKER_BYTES_MAX: u64 = 1 << 20;
+
+/// How often positions are stored while they change. Each time costs two syncs.
+const STORE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Stored {
+    Lineages {
+        disk: DiskId,
+        own: Lineage,
+        peers: Vec<(PeerDisk, Lineage)>,
+    },
+}
+
+codec! {
+    Stored version 1 {
+        1 since 1 Control => Lineages { disk, own, peers },
+    }
+}
+
+/// Checks that a data directory has not been found to be an old copy or a clone. Changes nothing.
+/// Only peers can find that, so a copy passes until a node has run on it.
+///
+/// # Errors
+/// The error that a start would return: [`DiskFailure::OldCopy`], or a file that cannot be read.
+pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
+    check_marker(&RealFileSystem, dir)?;
+    LINEAGE.read::<Stored>(&RealFileSystem, dir).map(drop)
+}
+
+fn check_marker(files: &dyn FileSystem, dir: &Path) -> Result<(), StartError> {
+    match (
+        read_text(files, &dir.join(MARKER))?,
+        read_text(files, &dir.join(ACCEPTANCE))?,
+    ) {
+        (Some(evidence), None) => Err(NodeError::from(old_copy(dir, evidence.trim())).into()),
+        _ => Ok(()),
+    }
+}
+
+fn read_text(files: &dyn FileSystem, path: &Path) -> Result<Option<String>, StartError> {
+    match files.read(path, MARKER_BYTES_MAX) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        // Opening the log explains a path that is no readable directory.
+        Err(_) if path.parent().is_some_and(|dir| files.list(dir).is_err()) => Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(failed("read", path)(error)),
+    }
+}
+
+fn old_copy(dir: &Path, evidence: &str) -> DiskFailure {
+    DiskFailure::OldCopy {
+        dir: dir.display().to_string(),
+        evidence: match evidence {
+            // A full disk may have had space only for the marker's name.
+            "" => "a peer has reported it".to_owned(),
+            evidence => evidence.to_owned(),
+        },
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Connects a node's [`Witness`] to its log and its data directory.
+pub(super) struct LineageStore {
+    pub(super) witness: Arc<Witness>,
+    directory: DataDirectory,
+    reports: SharedReports,
+    disk: OnceLock<DiskId>,
+    /// The last durable record of each group. Their sum is the node's position.
+    durable: Mutex<BTreeMap<GroupId, Lsn>>,
+    /// The file's content. Locked during each write, so that none outlasts the log.
+    stored: Mutex<Option<Stored>>,
+}
+
+impl LineageStore {
+    /// Rejects a known copy before its log is opened, which would change it. Blocks on the disk.
+    pub(super) fn new(
+        directory: DataDirectory,
+        reports: SharedReports,
+    ) -> Result<Arc<Self>, StartError> {
+        check_marker(&*directory.files, &directory.dir)?;
+        Ok(Arc::new(Self {
+            witness: Arc::default(),
+            directory,
+            reports,
+            disk: OnceLock::new(),
+            durable: Mutex::default(),
+            stored: Mutex::default(),
+        }))
+    }
+
+    /// The receiver of the log's reports.
+    pub(super) fn completion(self: &Arc<Self>) -> impl Completion + use<> {
+        CountingCompletion {
+            store: Arc::clone(self),
+            inner: self.reports.completion(),
+        }
+    }
+
+    /// Adds this start to the stored lineage. Blocks on the disk.
+    pub(super) fn record_start(&self, log: &Opened) -> Result<(), StartError> {
+        let (files, dir) = (&*self.directory.files, &self.directory.dir);
+        let is_accepted = read_text(files, &dir.join(ACCEPTANCE))?.is_some();
+        let start = Start {
+            boot: log.boot,
+            nonce: random_u64()?,
+            position: log.groups().map(|(_, last)| last.0).sum(),
+        };
+        let (mut own, peers) = match LINEAGE.read(files, dir)? {
+            Some(Stored::Lineages {
+                disk,
+                own: before,
+                peers,
+            }) if disk == log.disk => {
+                let own = before.followed_by(start);
+                // The log's files were restored without this one.
+                if let (Relation::Copy(evidence), false) = (own.relation_to(&before), is_accepted) {
+                    let evidence = format!("its file `{}` shows that {evidence}", LINEAGE.name);
+                    self.write_marker(&evidence)
+                        .map_err(failed("write", &dir.join(MARKER)))?;
+                    return Err(NodeError::from(old_copy(dir, &evidence)).into());
+                }
+                (own, peers)
+            }
+            _ => (Lineage::new(start), Vec::new()),
+        };
+        own.generation += u64::from(is_accepted);
+        *lock(&self.durable) = log.groups().collect();
+        self.disk.get_or_init(|| log.disk);
+        self.witness.start(own, peers);
+        match self.store() {
+            // The node must start in order to free space. The periodic write tries again.
+            Err(error) if is_disk_full(&error) && !is_accepted => {}
+            stored => stored.map_err(failed("write", &dir.join(LINEAGE.name)))?,
+        }
+        if is_accepted {
+            self.remove(MARKER)?;
+            self.remove(ACCEPTANCE)?;
+            tracing::warn!(
+                "the operator has accepted that {} is an old copy",
+                dir.display()
+            );
+        }
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> Result<(), StartError> {
+        let DataDirectory { files, dir } = &self.directory;
+        let path = dir.join(name);
+        match files.remove(&path).and_then(|()| files.sync_dir(dir)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(failed("delete", &path)),
+        }
+    }
+
+    /// Keeps the files current until `endpoint` closes, and fails all replicas once a peer has
+    /// shown that this node runs on a copy.
+    pub(super) fn follow(self: Arc<Self>, endpoint: &Endpoint) {
+        endpoint.spawn(async move {
+            let mut has_warned = false;
+            loop {
+                let _ = timeout(STORE_INTERVAL, self.witness.changed.notified()).await;
+                // Read before the write, so that the marker is durable when the node stops.
+                let evidence = self.witness.evidence();
+                let store = Arc::clone(&self);
+                match platform::spawn_blocking(move || store.store()).await {
+                    // The log reports a full disk and a missing directory.
+                    Ok(Err(error))
+                        if is_disk_full(&error) || error.kind() == ErrorKind::NotFound => {}
+                    Ok(Err(error)) if !has_warned => {
+                        has_warned = true;
+                        tracing::warn!(
+                            "cannot store how far the peers have written, and will retry: {error}"
+                        );
+                    }
+                    Ok(Ok(())) => has_warned = false,
+                    _ => {}
+                }
+                if let Some(evidence) = evidence {
+                    let failure = old_copy(&self.directory.dir, evidence);
+                    tracing::error!("{failure}");
+                    return self.reports.completion().failed(failure);
+                }
+            }
+        });
+    }
+
+    /// Writes what has changed, unless the directory may have another owner. Blocks on the disk.
+    fn store(&self) -> io::Result<()> {
+        let mut stored = lock(&self.stored);
+        let own = self.witness.own().filter(|_| self.witness.is_log_open());
+        let Some((own, &disk)) = own.zip(self.disk.get()) else {
+            return Ok(());
+        };
+        if let Some(evidence) = self.witness.evidence() {
+            return self.write_marker(evidence);
+        }
+        let current = Stored::Lineages {
+            disk,
+            own,
+            peers: self.witness.peers(),
+        };
+        if stored.as_ref() != Some(&current) {
+            LINEAGE.write(&self.directory, &current)?;
+            *stored = Some(current);
+        }
+        Ok(())
+    }
+
+    /// Makes the name durable first, because that alone keeps the node stopped.
+    fn write_marker(&self, evidence: &str) -> io::Result<()> {
+        let DataDirectory { files, dir } = &self.directory;
+        let file = files.create(&dir.join(MARKER))?;
+        files.sync_dir(dir)?;
+        file.write_at(format!("{evidence}\n").as_bytes(), 0)?;
+        file.sync()
+    }
+}
+
+/// Advances the node's position. The log's writer drops it before the directory is unlocked.
+struct CountingCompletion<C> {
+    store: Arc<LineageStore>,
+    inner: C,
+}
+
+impl<C: Completion> Completion for CountingCompletion<C> {
+    fn durable(&self, group: GroupId, lsn: Lsn) {
+        // First, because the report releases the messages that this position must cover.
+        let before = lock(&self.store.durable).insert(group, lsn);
+        self.store
+            .witness
+            .advance(lsn.0 - before.unwrap_or_default().0);
+        self.inner.durable(group, lsn);
+    }
+
+    fn failed(&self, failure: DiskFailure) {
+        // The path may now lead to another directory.
+        self.store.witness.close_log();
+        self.inner.failed(failure);
+    }
+
+    fn full(&self, full: bool) {
+        self.inner.full(full);
+    }
+
+    fn undeleted(&self, file: &str, reason: &str) {
+        self.inner.undeleted(file, reason);
+    }
+}
+
+impl<C> Drop for CountingCompletion<C> {
+    fn drop(&mut self) {
+        // After a failure the previous file remains, as after a crash.
+        let _ = self.store.store();
+        let _no_write_in_flight = lock(&self.store.stored);
+        self.store.witness.close_log();
+    }
+}

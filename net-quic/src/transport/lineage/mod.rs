@@ -1,0 +1,195 @@
+//! Detects a peer that runs on an old copy or a clone of its data directory, for every protocol.
+//!
+//! A copy has the disk ID of its original, and its next boot number looks like a restart. So each
+//! node also has a *position*: the number of records that have ever become durable on its disk. No
+//! crash lowers it. A node sends its position ahead of the messages that depend on it, and at each
+//! handshake its [`Lineage`]: the positions at its recent starts.
+//!
+//! ```text
+//! original   boot 1 ─────┬───────── 90      a peer has seen position 90 in boot 1
+//! copy                   └ boot 2 ──────    boot 2 started at 60: it lacks 30 records
+//! ```
+//!
+//! This file has the rule. `witness` holds what a node has seen, `exchange` applies the rule to a
+//! connection, and `node::old_copy` stores the result and stops the node.
+
+pub(crate) mod exchange;
+#[cfg(test)]
+mod tests;
+pub(crate) mod witness;
+
+use consensus_core::{Boot, DecodeError, Decoder, Field};
+use std::cmp::Ordering;
+
+/// The number of starts that a node remembers. A peer that has missed more can still compare the
+/// position that it has seen with the oldest of them.
+const STARTS_MAX: usize = 32;
+
+/// One start of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Start {
+    pub(crate) boot: Boot,
+    /// Random, because a copy and its original use the same boot numbers.
+    pub(crate) nonce: u64,
+    /// The position of the recovered log.
+    pub(crate) position: u64,
+}
+
+/// The recent history of a data directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Lineage {
+    /// How often an operator has accepted the loss of records. A higher generation overrides
+    /// everything that was seen of a lower one.
+    pub(crate) generation: u64,
+    /// Oldest first. Lacks the starts of older releases, and those that could not be stored.
+    earlier: Vec<Start>,
+    pub(crate) current: Start,
+    /// The highest known position since the current start.
+    pub(crate) position: u64,
+}
+
+/// How the lineage that a process claims relates to the one that was last seen for its disk ID.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Relation {
+    /// The same process.
+    Same,
+    /// A later start with all records that were seen.
+    Successor,
+    /// An earlier start. No records of the later ones were seen, so it lacks nothing.
+    Predecessor,
+    /// It has records that the process seen last lacks, and lacks none itself.
+    Original,
+    /// It may be the original, but lacks records that a later start has written.
+    Superseded,
+    /// It runs on a copy.
+    Copy(Evidence),
+}
+
+/// Proof that a process runs on a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Evidence {
+    #[error("the disk had written {seen} records, but boot {boot} found only {found}")]
+    LostRecords { seen: u64, boot: Boot, found: u64 },
+    #[error("the node ran with boot number {0}, and this directory lacks that start")]
+    LostStart(Boot),
+    #[error("the original is still running at {0}")]
+    OriginalRuns(std::net::SocketAddr),
+}
+
+impl Lineage {
+    /// The lineage of a directory without recorded starts.
+    pub(crate) const fn new(start: Start) -> Self {
+        Self {
+            generation: 0,
+            earlier: Vec::new(),
+            current: start,
+            position: start.position,
+        }
+    }
+
+    /// The lineage after another start.
+    pub(crate) fn followed_by(&self, start: Start) -> Self {
+        let forgotten = (self.earlier.len() + 2).saturating_sub(STARTS_MAX);
+        let earlier = self.starts().skip(forgotten);
+        Self {
+            generation: self.generation,
+            earlier: earlier
+                .filter(|earlier| earlier.boot < start.boot)
+                .collect(),
+            ..Self::new(start)
+        }
+    }
+
+    fn starts(&self) -> impl DoubleEndedIterator<Item = Start> {
+        self.earlier.iter().copied().chain([self.current])
+    }
+
+    fn start_after(&self, boot: Boot) -> Option<Start> {
+        self.starts().find(|start| start.boot > boot)
+    }
+
+    /// The position that `boot` has reached in this history.
+    fn end_of(&self, boot: Boot) -> u64 {
+        self.start_after(boot)
+            .map_or(self.position, |next| next.position)
+    }
+
+    /// Compares this claimed lineage with the one that was `seen` last.
+    pub(crate) fn relation_to(&self, seen: &Self) -> Relation {
+        let last = seen.current;
+        match self.generation.cmp(&seen.generation) {
+            Ordering::Greater => return Relation::Successor,
+            Ordering::Less => return Relation::Copy(Evidence::LostStart(last.boot)),
+            // Positions are not compared: another connection may have delivered a newer one.
+            Ordering::Equal if self.current == last => return Relation::Same,
+            Ordering::Equal => {}
+        }
+        // A missing start proves nothing, but another start with the same boot number does.
+        let has_forked = self
+            .starts()
+            .any(|start| start.boot == last.boot && start != last);
+        if let Some(next) = self.start_after(last.boot).filter(|_| !has_forked) {
+            return match next.position >= seen.position {
+                true => Relation::Successor,
+                false => Relation::Copy(Evidence::LostRecords {
+                    seen: seen.position,
+                    boot: next.boot,
+                    found: next.position,
+                }),
+            };
+        }
+        // Two processes have continued one history, and the one that was seen may be the copy. The
+        // original has written more in their last common start, or is still running in it.
+        let common = self
+            .starts()
+            .rfind(|start| seen.starts().any(|other| other == *start));
+        let Some(common) = common else {
+            return Relation::Copy(Evidence::LostStart(last.boot));
+        };
+        let fork = seen.end_of(common.boot);
+        let has_more = self.end_of(common.boot) > fork;
+        if !has_more && common != self.current {
+            Relation::Copy(Evidence::LostStart(last.boot))
+        } else if seen.position > fork {
+            Relation::Superseded
+        } else if has_more {
+            Relation::Original
+        } else {
+            Relation::Predecessor
+        }
+    }
+}
+
+impl Field for Start {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.boot.put(out);
+        self.nonce.put(out);
+        self.position.put(out);
+    }
+
+    fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self {
+            boot: Field::take(input)?,
+            nonce: Field::take(input)?,
+            position: Field::take(input)?,
+        })
+    }
+}
+
+impl Field for Lineage {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.generation.put(out);
+        self.earlier.put(out);
+        self.current.put(out);
+        self.position.put(out);
+    }
+
+    fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self {
+            generation: Field::take(input)?,
+            earlier: Field::take(input)?,
+            current: Field::take(input)?,
+            position: Field::take(input)?,
+        })
+    }
+}

@@ -1,0 +1,103 @@
+use super::{Evidence::*, Relation::*, *};
+
+impl Lineage {
+    fn first() -> Self {
+        Self::new(Start {
+            boot: Boot(1),
+            nonce: 0,
+            position: 0,
+        })
+    }
+
+    fn write(&self, records: u64) -> Self {
+        Self {
+            position: self.position + records,
+            ..self.clone()
+        }
+    }
+
+    fn restart(&self, nonce: u64) -> Self {
+        let (boot, position) = (Boot(self.current.boot.0 + 1), self.position);
+        self.followed_by(Start {
+            boot,
+            nonce,
+            position,
+        })
+    }
+}
+
+#[test]
+fn no_sequence_of_restarts_looks_like_a_copy() {
+    let (mut stored, mut seen, mut position) = (Lineage::first(), Vec::new(), 0);
+    for boot in 2..4 * STARTS_MAX as u32 {
+        let start = Start {
+            boot: Boot(boot),
+            nonce: boot.into(),
+            position,
+        };
+        let running = stored.followed_by(start).write((boot % 3).into());
+        for earlier in &seen {
+            assert_eq!(running.relation_to(earlier), Successor, "{earlier:?}");
+        }
+        assert_eq!(running.relation_to(&running.write(1)), Same);
+        assert!(running.starts().count() <= STARTS_MAX);
+        position = running.position;
+        // Some starts find the disk full, and once the operator deletes the file.
+        match boot {
+            100 => stored = Lineage::new(start),
+            _ if boot % 5 < 2 => {}
+            _ => stored = running.clone(),
+        }
+        seen.push(running);
+    }
+}
+
+#[test]
+fn a_copy_cannot_hide_behind_further_writes_and_starts() {
+    let copied = Lineage::first().write(60);
+    let lost_records = LostRecords {
+        seen: 90,
+        boot: Boot(2),
+        found: 60,
+    };
+    for (original, evidence) in [
+        (copied.write(30), lost_records),
+        (copied.restart(1), LostStart(Boot(2))),
+        (copied.write(1).restart(1).restart(1), LostStart(Boot(3))),
+    ] {
+        let mut copy = copied.clone();
+        for _ in 0..10 {
+            copy = copy.restart(2).write(100);
+            assert_eq!(copy.relation_to(&original), Copy(evidence));
+        }
+    }
+}
+
+#[test]
+fn a_peer_that_met_the_copy_first_does_not_stop_the_original() {
+    let copied = Lineage::first().write(60);
+    let copy = copied.restart(2);
+    for (original, relation) in [
+        (copied.clone(), Predecessor),
+        (copied.write(1), Original),
+        (copied.write(1).restart(1), Original),
+        (copied.write(1).restart(1).restart(1), Original),
+    ] {
+        assert_eq!(original.relation_to(&copy), relation);
+        assert_eq!(original.relation_to(&copy.write(1)), Superseded);
+    }
+}
+
+#[test]
+fn an_accepted_copy_replaces_the_original() {
+    let original = Lineage::first().write(90);
+    let accepted = Lineage {
+        generation: 1,
+        ..Lineage::first().restart(2)
+    };
+    assert_eq!(accepted.restart(2).relation_to(&original), Successor);
+    assert_eq!(
+        original.restart(1).relation_to(&accepted),
+        Copy(LostStart(Boot(2)))
+    );
+}
