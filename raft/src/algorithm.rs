@@ -361,6 +361,19 @@ impl Algorithm for Raft {
         self.may_commit_by_own_disk()
     }
 
+    fn warning(&self) -> Option<String> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        let follower = leader.progress.iter().find(|p| p.has_lost_entries)?;
+        Some(alloc::format!(
+            "node {} has lost entries that it had acknowledged, so it runs on an old copy of its \
+             disk or the disk ignores syncs. It is sent them again, but may have lost votes too: \
+             remove it, and readmit it with a new disk",
+            follower.peer
+        ))
+    }
+
     fn view(&self) -> Option<LogView> {
         Some(self.status().into())
     }

@@ -28,6 +28,18 @@ pub(crate) const RECLAIM_AFTER_ROUNDS: u16 = 300;
 /// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
 const RESTORE_BYTES: u64 = 64 << 20;
 
+/// A voter has lost its entries if it rejects them in this many heartbeat rounds without
+/// acknowledging them again. A single rejection may be older than the acknowledgement.
+const LOST_AFTER_ROUNDS: u8 = 3;
+
+/// A voter's rejections of entries that it has acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+struct Contradictions {
+    /// The number of heartbeat rounds with such a rejection.
+    rounds: u8,
+    last_round: Option<u64>,
+}
+
 /// The replication state of one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Flow {
@@ -58,7 +70,8 @@ struct Offered {
 
 /// A leader's view of one follower.
 ///
-/// Invariant: `matched` < `next`, and a voter's `matched` never decreases within a term.
+/// Invariant: `matched` < `next`, and a voter's `matched` decreases within a term only if it
+/// [has lost entries](Self::has_lost_entries).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Progress {
     pub(crate) peer: NodeId,
@@ -100,6 +113,10 @@ pub(crate) struct Progress {
     next_at_heartbeat: IgnoredInEq<Index>,
     /// Invariant: `Some` while `flow` is [`Flow::Snapshot`].
     offered: Option<Offered>,
+    /// The model checker's disks lose nothing, so it need not tell these states apart.
+    contradictions: IgnoredInEq<Contradictions>,
+    /// The voter has lost acknowledged entries in this term, as on an old copy of its disk.
+    pub(crate) has_lost_entries: bool,
 }
 
 impl Progress {
@@ -125,6 +142,11 @@ impl Progress {
             appended_at: IgnoredInEq(Time::ZERO),
             next_at_heartbeat: IgnoredInEq(last.next()),
             offered: None,
+            contradictions: IgnoredInEq(Contradictions {
+                rounds: 0,
+                last_round: None,
+            }),
+            has_lost_entries: false,
         }
     }
 
@@ -157,6 +179,9 @@ impl Progress {
     #[inline]
     pub(crate) fn accepted(&mut self, matched: Index) -> bool {
         self.active = true;
+        if matched >= self.matched {
+            *self.contradictions = Contradictions::default();
+        }
         let advanced = matched > self.matched;
         if advanced {
             self.matched = matched;
@@ -201,8 +226,7 @@ impl Progress {
     }
 
     /// Handles a rejection: the follower's log does not match at `asked`, but may match at `hint`.
-    /// Returns false, and leaves `next` unchanged, if the rejection is stale. Never lowers a
-    /// voter's `matched`.
+    /// Returns false, and leaves `next` unchanged, if the rejection is stale.
     pub(crate) fn on_rejected(&mut self, asked: Index, hint: Index, votes: bool) -> bool {
         self.active = true;
         let is_current = match self.flow {
@@ -215,8 +239,9 @@ impl Progress {
             // safe, because a learner's acknowledgements commit nothing.
             self.matched = Index::ZERO;
         }
-        // Ignore a voter that rejects an entry it has acknowledged. Otherwise that entry would be
-        // resent forever.
+        if is_current && votes && (Index(1)..=self.matched).contains(&asked) {
+            self.on_contradiction();
+        }
         let fresh = is_current && asked > self.matched;
         if fresh {
             // The rejection proves that appends were lost, not slow. Without this reset, every loss
@@ -227,6 +252,25 @@ impl Progress {
             self.next = hint.min(asked.previous()).next().max(self.matched.next());
         }
         fresh
+    }
+
+    /// Handles a voter's rejection of an entry that it has acknowledged.
+    #[cold]
+    fn on_contradiction(&mut self) {
+        let contradictions = &mut *self.contradictions;
+        if contradictions.last_round.replace(self.round) == Some(self.round) {
+            return;
+        }
+        contradictions.rounds += 1;
+        if contradictions.rounds >= LOST_AFTER_ROUNDS {
+            // Stop counting the lost entries, and send them again before an election can depend on
+            // this voter. A lower match index is always safe: it commits less.
+            *contradictions = Contradictions::default();
+            (self.matched, self.has_lost_entries) = (Index::ZERO, true);
+        } else if contradictions.rounds > 1 {
+            // If the rejections were only late, the response to this entry clears the suspicion.
+            self.again = Some(self.matched);
+        }
     }
 
     /// Detects lost appends. Called once per heartbeat interval, just before `round` is sent.

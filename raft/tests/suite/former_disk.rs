@@ -2,7 +2,7 @@
 //! its log has ten entries.
 
 use crate::cluster::{Node, NodeExt as _, config};
-use consensus_core::{Index, Input, Protocol as _, log::Commands};
+use consensus_core::{Algorithm as _, Index, Input, Protocol as _, log::Commands};
 use raft::{Message, Timer};
 
 /// Node 1 of the voters 1 to 3 and the learner 4.
@@ -80,4 +80,39 @@ fn a_learner_with_a_new_disk_is_sent_everything() {
     let mut node = acknowledged(4);
     rejects(&mut node, 4, 5);
     assert_eq!(appends(&mut node, 4), [Index(1)]);
+}
+
+/// Node 2 responds to a heartbeat, and then rejects an entry that it has acknowledged.
+fn contradicts_itself(node: &mut Node, round: u64) {
+    node.batch([Input::Timer(Timer::Heartbeat)]);
+    node.receive(2, Message::Heard { term: 1, round });
+    for _ in 0..5 {
+        rejects(node, 2, 5);
+    }
+}
+
+#[test]
+fn a_voter_on_an_old_copy_is_reported_and_sent_its_lost_entries() {
+    let mut node = acknowledged(2);
+    for round in 1..=3 {
+        assert_eq!(node.protocol.warning(), None);
+        contradicts_itself(&mut node, round);
+    }
+    assert_eq!(appends(&mut node, 2).last(), Some(&Index(1)));
+    assert_eq!(node.protocol.status().peers[0].matched, Index::ZERO);
+    let warning = node.protocol.warning().expect("the loss is reported");
+    assert!(warning.starts_with("node 2 has lost entries"), "{warning}");
+}
+
+#[test]
+fn late_rejections_of_a_voter_that_still_has_its_entries_are_ignored() {
+    let (mut node, matched) = (acknowledged(2), Index(5));
+    for round in 1..=9 {
+        contradicts_itself(&mut node, round);
+        if appends(&mut node, 2).contains(&matched) {
+            node.receive(2, Message::Appended { term: 1, matched });
+        }
+    }
+    assert_eq!(node.protocol.status().peers[0].matched, matched);
+    assert_eq!(node.protocol.warning(), None);
 }
