@@ -8,7 +8,7 @@
 //! | `Prepare` | once this node knows its admission as chosen. The promise then reports all earlier slots as chosen, and the candidate learns the current membership before it takes office |
 //! | `Accept`, `Confirm` | once the leader has shown that it knows the admission too. Any other leader would count the response for the earlier disk, which may have promised a higher ballot |
 
-use crate::node::MultiPaxos;
+use crate::node::{MultiPaxos, Role};
 use consensus_core::{
     Effects, Index, NodeId,
     admission::{Roster, Standing},
@@ -68,6 +68,24 @@ impl MultiPaxos {
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
             disk.standing(self.config.node, self.group.history(), self.chosen)
         });
-        Roster::new(index, *members, self.chosen, standing)
+        let mut roster = Roster::new(index, *members, self.chosen, standing);
+        roster.leader_committed = self.leader_committed();
+        roster
+    }
+
+    /// The leader's chosen index, as far as this node knows it.
+    fn leader_committed(&self) -> Option<Index> {
+        if let Role::Leader(leader) = &self.role {
+            // Any recovered slot may have been chosen under an earlier leader.
+            return Some(self.chosen.max(leader.recovered));
+        }
+        self.leader_known()?;
+        // A node that does not hear the leader itself catches up from its neighbours.
+        let heartbeats = &self.heartbeats;
+        let reported = heartbeats.peers().map(|peer| heartbeats.reported(peer));
+        let announced = reported.fold(self.leader_chosen, Index::max);
+        let has_reports = heartbeats.peers().any(|peer| self.hears(peer));
+        let is_known = announced > Index::ZERO || has_reports || !self.config.options.elections;
+        is_known.then_some(announced.max(self.chosen))
     }
 }

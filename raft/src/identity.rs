@@ -1,6 +1,6 @@
 //! Which membership entries refer to this node's current disk: see [`consensus_core::admission`].
 
-use crate::node::Raft;
+use crate::node::{Raft, Role};
 use consensus_core::{
     Index,
     admission::{Roster, Standing},
@@ -45,7 +45,21 @@ impl Raft {
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
             disk.standing(self.config.node, self.members.history(), committed)
         });
-        Roster::new(*index, members.clone(), committed, standing)
+        let mut roster = Roster::new(*index, members.clone(), committed, standing);
+        roster.leader_committed = self.leader_committed();
+        roster
+    }
+
+    /// The leader's commit index, as far as this node knows it.
+    fn leader_committed(&self) -> Option<Index> {
+        let announced = match self.role {
+            Role::Leader(_) => self.commit,
+            _ => self.leader.map(|_| self.leader_commit)?,
+        };
+        // A new leader's commit index may be stale until it commits an entry of its own term.
+        let is_current =
+            announced > Index::ZERO && self.log.epoch(self.commit) == Some(self.epoch());
+        (announced > self.commit || is_current).then_some(announced.max(self.commit))
     }
 
     #[inline]

@@ -162,6 +162,9 @@ pub struct Roster {
     pub index: Index,
     /// The replica knows that the log is committed up to here, and has all memberships up to here.
     pub committed: Index,
+    /// The commit index of the group's leader, which a replica that catches up has yet to reach.
+    /// `None` while the replica does not know it. Defaults to `committed`.
+    pub leader_committed: Option<Index>,
     /// The standing of the replica's own disk.
     pub standing: Standing,
 }
@@ -180,6 +183,7 @@ impl Roster {
             members,
             index,
             committed,
+            leader_committed: Some(committed),
             standing,
         }
     }

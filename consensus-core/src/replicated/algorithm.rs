@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     Algorithm, Boot, Contract, Dependency, Epoch, Members, NodeId, Timeouts,
+    admission::Roster,
     algorithm::Described,
     contract::atomic_commit::Unresolved,
     fault::FaultKind,
@@ -127,6 +128,12 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         let hosted = self.replica().and_then(|host| host.hosted_node());
         let hosted = hosted.and_then(Algorithm::unresolved);
         Some(hosted.map_or(own, |hosted| own.and(hosted)))
+    }
+
+    /// Only for readiness. The membership is fixed, so admission uses no rosters.
+    fn rosters(&self) -> Vec<Roster> {
+        self.replica()
+            .map_or_else(Vec::new, |host| host.replica().rosters())
     }
 
     fn warning(&self) -> Option<String> {

@@ -1,12 +1,16 @@
 //! Publishes a node's status, and logs events about its leader, disk and application.
 
 use super::{
+    event_count::lock,
     housekeeping::Housekeeping,
     pump::{Application, Pump},
-    stats::Status,
+    stats::{Counters, Status},
     transport::Transport,
 };
-use crate::{Algorithm, Epoch, GroupId, NodeId, Time};
+use crate::{
+    Algorithm, Epoch, GroupId, NodeId, Time, admission::Roster, contract::replicated_log::LogView,
+    platform::NodeBug,
+};
 use alloc::{
     format,
     string::{String, ToString as _},
@@ -97,6 +101,25 @@ fn log_new_warning(GroupId(group): GroupId, warning: Option<&str>) {
     }
 }
 
+fn update_lag(counters: &Counters, rosters: &[Roster], log: Option<&LogView>, has_leader: bool) {
+    let commits_of = |roster: &Roster| match NodeBug::ReadyWhileBehind.is_planted() {
+        true => (roster.committed, Some(roster.committed)),
+        false => (roster.committed, roster.leader_committed),
+    };
+    let mut commits: Vec<_> = rosters.iter().map(commits_of).collect();
+    if commits.is_empty() {
+        // A protocol without rosters reports only its own commit index.
+        commits.extend(log.map(|log| (log.commit, Some(log.commit))));
+    }
+    let mut catch_up = lock(&counters.waits.catch_up);
+    if !has_leader {
+        catch_up.reset();
+    }
+    catch_up.update(&commits, log.is_some());
+    drop(catch_up);
+    counters.lag();
+}
+
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Logs a leader change, and a disk stall that may have made this node step down.
     pub(super) fn log_leader(&self, now: Time) {
@@ -150,16 +173,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     pub(super) fn publish(&self, now: Time) {
         let counters = &self.counters;
-        counters.disk_waiting_ns.set_span(self.disk_waits(now));
         if let Some(unresolved) = self.protocol.unresolved() {
             counters.in_doubt.set(unresolved.in_doubt as u64);
-            let oldest = unresolved.since.map(|since| now.since(since));
-            counters.in_doubt_ns.set_span(oldest.unwrap_or_default());
             counters.damage.set(unresolved.damage as u64);
-            let unconfirmed = unresolved.unconfirmed.map(|since| now.since(since));
-            counters
-                .unconfirmed_ns
-                .set_span(unconfirmed.unwrap_or_default());
+            counters.waits.in_doubt.set(unresolved.since);
+            counters.waits.unconfirmed.set(unresolved.unconfirmed);
         }
         let mut protocol = self.protocol.describe();
         if let Some(warning) = &self.housekeeping.warned {
@@ -169,6 +187,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if let Some(log) = &log {
             super::invariants::check_log(self.status.borrow().log.as_ref(), log);
         }
+        // Before the status, so that no reader combines a new leader with an old verdict.
+        let rosters = self.protocol.rosters();
+        update_lag(counters, &rosters, log.as_ref(), leader.is_some());
         self.status.send_replace(Status {
             at: now,
             protocol,

@@ -17,6 +17,7 @@
 
 mod applier;
 mod awake;
+mod catch_up;
 mod clock;
 mod closing;
 mod distant;
@@ -54,6 +55,7 @@ mod toy;
 #[doc(hidden)]
 pub use applier::set_aside;
 pub use awake::AwakeGroups;
+pub use catch_up::Lag;
 pub use closing::close_aside;
 pub use distant::{Distances, distant_cluster};
 pub use handle::{Handle, Reply};

@@ -7,8 +7,9 @@ pub use error::NodeError;
 use super::{
     applier::{self, ServiceChannel, ServiceRunner},
     awake::AwakeGroups,
+    catch_up::Lag,
     clock::{Clock, TimerRng},
-    event_count::EventCount,
+    event_count::{EventCount, lock},
     handle::Handle,
     housekeeping::Housekeeping,
     inbox::{Inbox, Taken},
@@ -25,7 +26,8 @@ use super::{
     workers::WorkerPermit,
 };
 use crate::{
-    Algorithm, Boot, Contract, Effects, Epoch, Gate, Lsn, Members, NodeId, Timeouts, Timers, Wire,
+    Algorithm, Boot, Contract, Effects, Epoch, Gate, Index, Lsn, Members, NodeId, Timeouts, Timers,
+    Wire,
     admission::{OwnDisk, Roster},
     service::{Group, Service},
     storage::{Disk, GroupRecords, Recovered},
@@ -273,6 +275,10 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let options = parts.options;
     let wakeups = Arc::clone(parts.reports.wakeups());
     let counters = Arc::<Counters>::default();
+    counters
+        .waits
+        .sources
+        .get_or_init(|| (clock, parts.reports.clone()));
     let (stopping, resigns) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
     let (status, published) = watch::channel(Status::default());
     let (led, leaders) = watch::channel((Epoch::ZERO, None));
@@ -613,6 +619,27 @@ impl Watch {
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counters.read()
+    }
+
+    /// Why a replicated log of this node has not caught up with its leader. `None` if all have, or
+    /// the protocol keeps none. A replica that trails its leader by a moment, as under load, counts
+    /// as caught up.
+    #[must_use]
+    pub fn lag(&self) -> Option<Lag> {
+        self.counters.lag()
+    }
+
+    /// The leader's commit index as of the last status, if this node knows it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_committed(&self) -> Option<Index> {
+        lock(&self.counters.waits.catch_up).leader_committed()
+    }
+
+    /// Whether the node has stopped, so that its status no longer changes.
+    #[must_use]
+    pub fn has_stopped(&self) -> bool {
+        self.status.has_changed().is_err()
     }
 
     /// Whether this node of a replicated log is quiesced, that is, not

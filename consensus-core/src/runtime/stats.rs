@@ -1,9 +1,18 @@
 //! A node's status and counters, which can be read without waiting for the node.
 
-use crate::{Lsn, NodeId, Time, contract::replicated_log::LogView};
+use super::{
+    catch_up::{CatchUp, Lag},
+    clock::Clock,
+    event_count::lock,
+    reports::Reports,
+};
+use crate::{Index, Lsn, NodeId, Time, contract::replicated_log::LogView};
 use alloc::string::String;
 use core::time::Duration;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Mutex, OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
@@ -14,6 +23,7 @@ macro_rules! counters {
             $(pub(super) $name: Count,)*
             /// Whether the protocol is quiesced, that is, not [awake](crate::Algorithm::is_awake).
             is_resting: AtomicBool,
+            pub(super) waits: Waits,
         }
 
         /// A snapshot of a node's counters since it started. Subtract an older one with
@@ -33,7 +43,7 @@ macro_rules! counters {
             }
 
             pub(super) fn read(&self) -> Counts {
-                Counts { $($name: self.$name.get()),* }
+                self.waits.fill_in(Counts { $($name: self.$name.get()),* })
             }
         }
 
@@ -88,20 +98,19 @@ counters! {
     disk_backlog,
     /// Events currently queued for a service that runs on its own task.
     events_waiting,
-    /// How long the oldest forced write has been waiting for the disk, in nanoseconds, as of the
-    /// last status.
+    /// How long the oldest forced write has been waiting for the disk, in nanoseconds.
     disk_waiting_ns,
     /// How long a service on its own task has been running its current batch, in nanoseconds, as of
     /// the last status.
     service_busy_ns,
     /// Transactions in doubt, as of the last status.
     in_doubt,
-    /// How long the oldest of them has been in doubt, in nanoseconds, as of the last status.
+    /// How long the oldest of them has been in doubt, in nanoseconds.
     in_doubt_ns,
     /// Wrong heuristic decisions that no operator has acknowledged, as of the last status.
     damage,
     /// How long the oldest outcome that this node decided has been waiting for a participant's
-    /// acknowledgement, in nanoseconds, as of the last status.
+    /// acknowledgement, in nanoseconds.
     unconfirmed_ns,
     /// Transactions whose outcome the service's resource does not confirm, or contradicts. An
     /// operator must resolve them.
@@ -123,6 +132,58 @@ counters! {
     apply_count,
     /// The sum of those times, in nanoseconds.
     apply_ns,
+}
+
+/// Since when the node has been waiting. The durations are computed when they are read, because a
+/// node that only waits publishes nothing.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// Set before the node runs.
+    pub(super) sources: OnceLock<(Clock, Reports)>,
+    /// The oldest forced write in flight, and the LSN of its last record.
+    pub(super) disk: WaitingSince,
+    pub(super) disk_lsn: Count,
+    pub(super) in_doubt: WaitingSince,
+    pub(super) unconfirmed: WaitingSince,
+    pub(super) catch_up: Mutex<CatchUp>,
+}
+
+impl Waits {
+    fn fill_in(&self, mut counts: Counts) -> Counts {
+        if let Some((clock, reports)) = self.sources.get() {
+            // The node may not have taken the disk's report yet.
+            if reports.durable().0 < self.disk_lsn.get() {
+                counts.disk_waiting_ns = self.disk.nanoseconds(*clock);
+            }
+            counts.in_doubt_ns = self.in_doubt.nanoseconds(*clock);
+            counts.unconfirmed_ns = self.unconfirmed.nanoseconds(*clock);
+        }
+        counts
+    }
+}
+
+impl Counters {
+    pub(super) fn lag(&self) -> Option<Lag> {
+        let (clock, _) = self.waits.sources.get()?;
+        lock(&self.waits.catch_up).measure(clock.now(), Index(self.applied.get()))
+    }
+}
+
+/// The start of a wait in nanoseconds plus one, or zero while nothing waits.
+#[derive(Debug, Default)]
+pub(super) struct WaitingSince(Count);
+
+impl WaitingSince {
+    #[inline]
+    pub(super) fn set(&self, since: Option<Time>) {
+        self.0
+            .set(since.map_or(0, |since| since.as_nanos().saturating_add(1)));
+    }
+
+    fn nanoseconds(&self, clock: Clock) -> u64 {
+        let since = self.0.get().checked_sub(1);
+        since.map_or(0, |since| clock.now().as_nanos().saturating_sub(since))
+    }
 }
 
 /// A counter that normally has a single writer.

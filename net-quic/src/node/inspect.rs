@@ -3,6 +3,8 @@
 use super::{checksums::Checksums, participation::Participation};
 use crate::Stats;
 use crate::transport::snapshots::{SnapshotTransfers, Transfer};
+#[cfg(feature = "monitor")]
+use consensus_core::runtime::Lag;
 use consensus_core::{
     Boot, DiskId, NodeId,
     contract::replicated_log::{LogView, Member, PeerView},
@@ -66,9 +68,13 @@ impl StatusSource {
     #[cfg(feature = "monitor")]
     pub(super) fn is_ready(&self) -> Result<(), String> {
         let (status, applied) = (self.watch.status(), self.watch.counts().applied);
+        if self.watch.has_stopped() {
+            return Err("the replica has stopped".to_owned());
+        }
         if status.disk_full {
             return Err("the disk is full".to_owned());
         }
+        super::readiness::check_disk(&self.watch.counts())?;
         if let Some(obstacle) = self.participation.obstacle() {
             return Err(obstacle);
         }
@@ -83,10 +89,8 @@ impl StatusSource {
         self.required_peers.check(self.node, &connected, log)?;
         let transfers = self.transfers.as_ref().map(|transfers| transfers.status());
         let arriving = transfers.and_then(|status| status.receiving);
-        match status.log.map(|view| behind(&view, arriving, applied)) {
-            Some(behind @ 1..) => Err(format!("{behind} committed entries are not applied yet")),
-            _ => Ok(()),
-        }
+        let lag = snapshot_lag(arriving, applied).or_else(|| self.watch.lag());
+        lag.map_or(Ok(()), |lag| Err(lag.to_string()))
     }
 
     /// The status as JSON. Fields may be added, but never renamed.
@@ -147,12 +151,12 @@ impl StatusSource {
     }
 }
 
-/// The number of entries that are known to be committed but are not applied yet. Includes those in
-/// an incoming snapshot, which never appear in the log.
+/// The entries of an incoming snapshot that are not applied yet. A replica that needs a snapshot is
+/// behind at once, however recently it kept up.
 #[cfg(feature = "monitor")]
-fn behind(view: &LogView, arriving: Option<Transfer>, applied: u64) -> u64 {
-    let covered = arriving.map_or(consensus_core::Index::ZERO, |transfer| transfer.index);
-    view.commit.max(covered).0.saturating_sub(applied)
+fn snapshot_lag(arriving: Option<Transfer>, applied: u64) -> Option<Lag> {
+    let missing = arriving?.index.0.saturating_sub(applied);
+    (missing > 0).then_some(Lag::Entries(missing))
 }
 
 fn members(group: &Group) -> serde_json::Value {
@@ -254,10 +258,9 @@ mod tests {
             bytes: 0,
             size: 9,
         };
-        assert_eq!(behind(&view(), None, 4), 1);
-        assert_eq!(behind(&view(), None, 9), 0);
-        assert_eq!(behind(&view(), Some(arriving), 5), 95);
+        assert_eq!(snapshot_lag(None, 4), None);
+        assert_eq!(snapshot_lag(Some(arriving), 5), Some(Lag::Entries(95)));
         // An aborted transfer is still recorded, but the node has caught up by other means.
-        assert_eq!(behind(&view(), Some(arriving), 100), 0);
+        assert_eq!(snapshot_lag(Some(arriving), 100), None);
     }
 }

@@ -1,10 +1,29 @@
-//! Whether a replica reaches the peers that it needs in order to serve clients.
+//! Whether a replica has the peers and the working disk that it needs in order to serve clients.
 
 use consensus_core::{
     Algorithm, Dependency, Members, NodeId,
     contract::replicated_log::{Member, Membership},
     majority,
+    platform::NodeBug,
+    runtime::Counts,
 };
+use std::time::Duration;
+
+/// A disk that takes this long for a write contributes to no quorum. A busy disk stays far below.
+const DISK_HANGS_AFTER: Duration = Duration::from_secs(5);
+
+/// # Errors
+/// A sentence with the age of a write that the disk does not complete.
+pub(super) fn check_disk(counts: &Counts) -> Result<(), String> {
+    let waited = Duration::from_nanos(counts.disk_waiting_ns);
+    if waited < DISK_HANGS_AFTER || NodeBug::ReadyWithHungDisk.is_planted() {
+        return Ok(());
+    }
+    Err(format!(
+        "a disk write has been pending for {} s",
+        waited.as_secs()
+    ))
+}
 
 /// The connections without which a replica is not ready.
 pub(super) struct RequiredPeers {

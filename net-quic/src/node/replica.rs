@@ -106,10 +106,14 @@ impl<A: LogProtocol> ReplicaNode<A> {
     /// time of the call. In a rolling upgrade, the next node may then be stopped. Returns `None` if
     /// the node stops first.
     ///
-    /// A Multi-Paxos follower cannot query the commit index: see
-    /// [`ReplicaWatch::wait_until_ready`].
+    /// A Multi-Paxos follower cannot query the commit index, so it waits for the highest one
+    /// that its peers have announced.
     pub async fn wait_until_ready(&self) -> Option<Progress> {
-        let ready = self.watch.wait_until_ready().await?;
+        let mut ready = self.watch.wait_until_ready().await?;
+        let announced = self.node.running.watch().leader_committed();
+        if let Some(announced) = announced.filter(|_| ready.leadership.leader != Some(self.id())) {
+            ready = self.watch.wait_until_applied(announced).await?;
+        }
         // A Multi-Paxos node may have learned of the leader from a third node. If that node stopped
         // now, this one and the leader could not form a quorum until they are connected.
         let meets = async {

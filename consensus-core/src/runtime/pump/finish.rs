@@ -167,6 +167,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.records.disk.keeps() {
             counters.syncs.set(self.records.reports.count());
         }
+        // A completed write needs no update, because readers compare its LSN with the disk's report.
+        if let Some((lsn, since)) = self.records.in_flight.front() {
+            counters.waits.disk.set(Some(*since));
+            counters.waits.disk_lsn.set(lsn.0);
+        }
         let backlog = self.records.disk.backlog() as u64;
         counters.disk_backlog.set(backlog);
         if let Application::Apart(channel, _) = &self.application {

@@ -230,9 +230,9 @@ impl<A: Runnable> RunningNode<A> {
     /// feature `monitor`.
     ///
     /// A node is ready if it knows a leader (where it elects one), reaches its
-    /// [dependencies](consensus_core::Algorithm::dependencies), has applied every entry that it
-    /// knows to be committed, and has disk space. It is alive while its runtime responds, even
-    /// without a quorum, because a restart would not help.
+    /// [dependencies](consensus_core::Algorithm::dependencies), has caught up with the leader's
+    /// commit index, and has a disk that has space and completes writes. It is alive while its
+    /// runtime responds, even without a quorum, because a restart would not help.
     ///
     /// # Errors
     /// If the address cannot be bound.

@@ -1,0 +1,151 @@
+//! Whether the replicated logs of a node keep up with their leaders.
+//!
+//! Under load a follower always lacks the newest committed entries, so a comparison of two indexes
+//! would flap. Lag is measured in time instead: how long the replica takes to reach a commit index
+//! that it has heard of. It becomes current and falls behind at different thresholds.
+
+use crate::{Index, Time};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+/// A replica has caught up when its lag is at most this.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(500);
+/// It has fallen behind again when its lag exceeds this.
+const BEHIND_AFTER: Duration = Duration::from_secs(3);
+
+/// Why a replica has not caught up with its leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Lag {
+    /// The replica cannot tell how far behind it is.
+    #[error("the leader's commit index is not known yet")]
+    Unknown,
+    /// The replica has yet to receive or apply this many committed entries.
+    #[error("{0} committed entries are not applied yet")]
+    Entries(u64),
+}
+
+/// The commit index of one replica, and that of its leader if it is known.
+pub(super) type Commits = (Index, Option<Index>);
+
+/// The lag of each replicated log of a node.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    logs: Vec<LogLag>,
+    /// Whether the node's applied index refers to its only log.
+    counts_applied: bool,
+}
+
+#[derive(Debug, Default)]
+struct LogLag {
+    commits: Commits,
+    /// A commit index of the leader that the replica has not reached, and since when.
+    target: Option<(Option<Index>, Time)>,
+    /// The previous target was reached within [`CAUGHT_UP_WITHIN`].
+    was_quick: bool,
+    is_current: bool,
+}
+
+impl LogLag {
+    fn measure(&mut self, now: Time, applied: Option<Index>) -> Option<Lag> {
+        let (reached, leader) = (applied.unwrap_or(self.commits.0), self.commits.1);
+        if leader.is_some_and(|leader| reached >= leader) {
+            (self.target, self.is_current) = (None, true);
+            return None;
+        }
+        let (target, since) = self.target.unwrap_or((leader, now));
+        let (target, waited) = (target.or(leader), now.since(since));
+        self.is_current &= waited <= BEHIND_AFTER;
+        self.target = Some((target, since));
+        if target.is_some_and(|target| reached >= target) {
+            // A stale target, as from a new leader, is reached at once, so it takes two in a row.
+            self.target = Some((leader, now));
+            self.is_current |= waited <= CAUGHT_UP_WITHIN && self.was_quick;
+            self.was_quick = waited <= CAUGHT_UP_WITHIN;
+        }
+        let lag = leader.map_or(Lag::Unknown, |leader| Lag::Entries(leader.0 - reached.0));
+        (!self.is_current).then_some(lag)
+    }
+}
+
+impl CatchUp {
+    /// Sets the commit indexes of all logs. `counts_applied`: entries must also be applied.
+    pub(super) fn update(&mut self, commits: &[Commits], counts_applied: bool) {
+        self.counts_applied = counts_applied && commits.len() == 1;
+        self.logs.resize_with(commits.len(), LogLag::default);
+        for (log, commits) in self.logs.iter_mut().zip(commits) {
+            log.commits = *commits;
+        }
+    }
+
+    /// Forgets that the replicas had caught up. Without a leader they may miss any number of entries.
+    pub(super) fn reset(&mut self) {
+        self.logs.clear();
+    }
+
+    /// The lag of the first log that is behind. Call it after each update.
+    pub(super) fn measure(&mut self, now: Time, applied: Index) -> Option<Lag> {
+        let applied = self.counts_applied.then_some(applied);
+        let lags = self.logs.iter_mut().map(|log| log.measure(now, applied));
+        lags.fold(None, Option::or)
+    }
+
+    /// The leader's commit index in the first log.
+    pub(super) fn leader_committed(&self) -> Option<Index> {
+        self.logs.first()?.commits.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state after `tick` tenths of a second.
+    fn lag(catch_up: &mut CatchUp, tick: u64, applied: u64, leader: Option<u64>) -> Option<Lag> {
+        catch_up.update(&[(Index(applied), leader.map(Index))], true);
+        catch_up.measure(Time::from_nanos(tick * 100_000_000), Index(applied))
+    }
+
+    #[test]
+    fn a_restarted_replica_is_behind_until_it_has_the_entries_of_the_leader() {
+        let catch_up = &mut CatchUp::default();
+        assert_eq!(lag(catch_up, 0, 0, None), Some(Lag::Unknown));
+        assert_eq!(lag(catch_up, 0, 0, Some(1)), Some(Lag::Entries(1)));
+        for tick in 1..200 {
+            assert_eq!(
+                lag(catch_up, tick, tick, Some(200)),
+                Some(Lag::Entries(200 - tick))
+            );
+        }
+        assert_eq!(lag(catch_up, 200, 200, Some(200)), None);
+    }
+
+    #[test]
+    fn load_and_short_stalls_do_not_make_the_verdict_flap() {
+        let (catch_up, mut applied, mut changes) = (&mut CatchUp::default(), 0, Vec::new());
+        for tick in 1..300 {
+            // The replica never has the newest entries, and stalls for two and for five seconds.
+            if !(50..70).contains(&tick) && !(100..150).contains(&tick) {
+                applied = 1000 * (tick - 1);
+            }
+            let is_current = lag(catch_up, tick, applied, Some(1000 * tick)).is_none();
+            if changes.last().is_none_or(|(_, was)| *was != is_current) {
+                changes.push((tick, is_current));
+            }
+        }
+        assert_eq!(changes, [(1, false), (3, true), (130, false), (152, true)]);
+    }
+
+    #[test]
+    fn one_shard_that_is_behind_is_enough() {
+        let mut catch_up = CatchUp::default();
+        catch_up.update(
+            &[(Index(5), Some(Index(5))), (Index(2), Some(Index(9)))],
+            false,
+        );
+        assert_eq!(
+            catch_up.measure(Time::ZERO, Index::ZERO),
+            Some(Lag::Entries(7))
+        );
+    }
+}
