@@ -369,7 +369,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// The options that must be equal on all nodes of a group, as names and values for operators to
     /// read. `net-quic` passes no messages between two nodes that have different values under one
     /// name. A name that only one of the two lists is not compared, so an option can be changed
-    /// node by node through a transitional value that is left out. Default: none.
+    /// node by node through a transitional value that is left out. A duration under the name
+    /// `NAME_at_most` is not compared for equality, but limits the peers' `NAME`. Default: none.
     #[must_use]
     fn cluster_settings(options: &Self::Options) -> Vec<(&'static str, String)> {
         let _ = options;

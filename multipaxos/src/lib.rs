@@ -74,10 +74,10 @@
 //!   a blank disk. Unless [`Options::elections`] is off, the
 //!   leader rejects that until enough other voters have the old disk's data. The leader knows the
 //!   last 64 membership changes, including those before a snapshot only if the release that took
-//!   the snapshot recorded them. For older configurations it goes by the initial members and the
-//!   current voters, and may overlook a member that has been down since then: start or remove such
-//!   a node before you replace a disk. A node that was removed while it was down must not run again
-//!   with its old disk.
+//!   the snapshot recorded them. If it has forgotten configurations, it replaces a disk only
+//!   when every member has reported that it is past them. Two cases are beyond its knowledge: a
+//!   node ID that only forgotten configurations list must not be reused, and a node that was
+//!   removed while it was down must not run again with its old disk.
 //! - Reads contact a quorum. With [`Options::lease`], acceptors grant the leader leases and it
 //!   serves reads locally. Such reads are linearizable as long as no clock drifts by more than
 //!   [`Options::clock_drift_percent`]. The next leader waits for the leases to expire, unless

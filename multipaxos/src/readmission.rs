@@ -33,10 +33,12 @@
 //!
 //! A snapshot lists the last 64 memberships, so a restarted leader knows them too. Of older
 //! memberships, and of those before a snapshot from a release that listed none, it knows only the
-//! initial one. For the others it checks one substitute: the current voters plus all blank or
-//! uninformed members. The substitute may be too large. If {1, 3, 4} became {1, 4, 5} while node 4
-//! was down, such a leader admits a blank node 3, although {3, 4} is a quorum of the former
-//! configuration. A smaller substitute would block new nodes whenever a voter is down.
+//! initial one. It then readmits a node that it knows as a former member only if no member is
+//! uninformed about those configurations. Any other node may be new, so for it the leader checks
+//! one substitute: the current voters plus all blank or uninformed members. The substitute may be
+//! too large. If {1, 3, 4} became {1, 4, 5} while node 4 was down, a leader that has forgotten
+//! node 3 admits it with a blank disk, although {3, 4} is a quorum of the former configuration. A
+//! smaller substitute would block new nodes whenever a voter is down.
 
 use crate::{group::quorums, node::MultiPaxos};
 use alloc::collections::BTreeSet;
@@ -79,10 +81,15 @@ impl MultiPaxos {
         };
         let uninformed = self.uninformed(&known, &coming, last);
         let voters = &uninformed | &voters(self.group.newest().1);
+        let remembered = self.group.history().map(|(_, members)| members);
+        let is_readmission = remembered.chain([&self.config.members]).any(|members| {
+            let mut added = coming.difference(&known);
+            added.any(|node| members.find(*node).is_some())
+        });
         // If all of them are blank, they are most likely new nodes, which a single-node group may
         // add together.
         match uninformed.intersection(&known).next() {
-            Some(node) if uninformed.len() >= self.smaller_quorum(&voters) => {
+            Some(node) if is_readmission || uninformed.len() >= self.smaller_quorum(&voters) => {
                 Err(Reason::TooFarBehind { node: *node })
             }
             _ => Ok(()),

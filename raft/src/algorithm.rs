@@ -175,8 +175,9 @@ impl Algorithm for Raft {
         let timeout = alloc::format!("{:?}", options.election_timeout.start());
         match options.lease_percent {
             None => vec![("leases", "off".into())],
-            // Honours leases and uses none, so it is safe beside nodes of both kinds.
-            Some(0) => vec![("election_timeout", timeout)],
+            // Honours leases and uses none, so it is safe beside nodes without leases, and beside
+            // a leader whose timeout is not longer than its own.
+            Some(0) => vec![("election_timeout_at_most", timeout)],
             Some(_) => vec![("leases", "on".into()), ("election_timeout", timeout)],
         }
     }

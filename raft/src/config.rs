@@ -32,6 +32,7 @@ pub struct Config {
     ///
     /// With `Some(0)` a node honours the leases of others and uses none itself. To turn leases on or
     /// off in a running cluster, first restart every node with `Some(0)`, then with the new value.
+    /// To change the election timeout too, use the longer of the two timeouts with `Some(0)`.
     ///
     /// A node detects that its machine was suspended, but may not detect that a hypervisor paused
     /// or migrated it. Reads may then be stale, so do not use leases in such virtual machines.

@@ -543,3 +543,20 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
     };
     assert!(!cluster.events(1).any(is_final));
 }
+
+/// Nodes 4 and 5 may be a quorum of a configuration that the leader has forgotten.
+#[test]
+fn a_leader_without_the_history_of_members_replaces_no_disk_while_a_member_is_unheard() {
+    let mut cluster = grown();
+    let disk = cluster.stop(4);
+    lead_without_history(&mut cluster);
+    cluster.stop(5);
+    remove(&mut cluster, 1, 5);
+    add(&mut cluster, 1, 5);
+    let expected = [Reason::TooFarBehind { node: NodeId(4) }];
+    assert_eq!(rejections(&cluster, 1), expected);
+    cluster.start(4, disk);
+    cluster.run(1_000 * MILLISECOND);
+    add(&mut cluster, 1, 5);
+    assert_eq!(rejections(&cluster, 1), expected, "no second rejection");
+}

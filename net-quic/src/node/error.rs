@@ -57,6 +57,25 @@ pub enum StartError {
         /// The initial members given to this start.
         started: String,
     },
+    /// The log was written with another value of a setting that never changes, such as a quorum
+    /// size. With the given value, the group could lose acknowledged commands.
+    #[error(
+        "{} was written with `{name}` = {stored}, and this start has {started}: the setting never \
+         changes in the life of a group, so start with {stored}. If the other nodes have \
+         {started}, see docs/reference/cluster-settings.md",
+        dir.display()
+    )]
+    #[non_exhaustive]
+    OtherSetting {
+        /// The group's directory.
+        dir: PathBuf,
+        /// The setting.
+        name: String,
+        /// The recorded value.
+        stored: String,
+        /// The value given to this start.
+        started: String,
+    },
     /// The node bootstrapped the group with another disk, whose promises this disk does not have.
     /// Nothing was sent.
     #[error(

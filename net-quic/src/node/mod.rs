@@ -54,6 +54,7 @@ mod membership;
 mod monitor;
 mod old_copy;
 mod participation;
+pub(crate) mod permanent;
 mod preference;
 #[cfg(feature = "monitor")]
 mod readiness;

@@ -77,12 +77,14 @@ pub fn check_stored<A: Runnable>(
         initial_members: initial_members.clone(),
     };
     let written: Vec<_> = logged(log).collect();
+    let settings = super::cluster_settings::<A>(options);
     for group in groups {
         let is_written = written.contains(&group);
         let kept =
             BootstrapFile::check(&directory(log).group(group), (group, is_written), &expected)?;
         let contradiction = kept.contradiction().filter(|_| is_written);
         contradiction.map_or(Ok(()), Err)?;
+        super::permanent::check(&directory(log).group(group), &settings, is_written)?;
         // Only a single-group node can have shards, and only its records show their number.
         if group == GROUP {
             recover::<A>(log, initial_members, options)?;

@@ -7,14 +7,14 @@
 //! majority therefore reaches no quorum. The connection stays open, because other groups may agree.
 //!
 //! A name that only one side announces is unknown, and blocks nothing. Releases before 0.1.2
-//! announce nothing. Nothing is stored either, so a node that is restarted with the right value
-//! takes part again.
+//! announce nothing. A node that is restarted with the right value takes part again, unless it has
+//! written records with another value of a permanent setting: see `node::permanent`.
 
 pub(crate) mod exchange;
 #[cfg(test)]
 mod tests;
 
-use consensus_core::{GroupId, NodeId};
+use consensus_core::{GroupId, NodeId, quantity};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -106,17 +106,39 @@ impl Remote {
                 peer = %self.node,
                 group = scope.map(|group| group.0),
                 "{difference}, so the two nodes ignore each other: restart the misconfigured node \
-                 with the value of the others, and let it rejoin if its data was written with its own"
+                 with the value of the others"
             );
         }
         self.differences.insert(scope, difference);
     }
 }
 
-/// Describes the settings that both sides have, with different values.
+/// A duration whose name has this suffix is a limit on the peer's setting without the suffix.
+const LIMIT_SUFFIX: &str = "_at_most";
+
+/// Returns the name and the value of a setting in `remote` that rules out the setting `name`.
+fn conflict<'a>(name: &'a str, here: &str, remote: &'a Values) -> Option<(&'a str, &'a str)> {
+    let exceeds = |value: &str, limit: &str| match [value, limit].map(quantity::duration) {
+        [Ok(value), Ok(limit)] => value > limit,
+        _ => value != limit,
+    };
+    if let Some(limited) = name.strip_suffix(LIMIT_SUFFIX) {
+        let there = remote.get(limited).filter(|there| exceeds(there, here))?;
+        return Some((limited, there));
+    }
+    let there = match remote.get(name) {
+        Some(there) => Some(there).filter(|there| *there != here),
+        None => remote
+            .get(&format!("{name}{LIMIT_SUFFIX}"))
+            .filter(|limit| exceeds(here, limit)),
+    };
+    Some((name, there?))
+}
+
+/// Describes the settings in which the two sides conflict.
 fn describe(local: &Values, remote: &Values, node: NodeId) -> Option<String> {
     let differing = local.iter().filter_map(|(name, here)| {
-        let there = remote.get(name).filter(|there| *there != here)?;
+        let (name, there) = conflict(name, here, remote)?;
         let there = there.escape_debug();
         Some(format!(
             "the setting `{name}` is {here} on this node and {there} on node {node}"

@@ -194,3 +194,67 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
     }
     nodes.commit_at(&[1, 2]).await;
 }
+
+#[test]
+fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
+    in_virtual_time(async {
+        let with = |percent, millis| raft::Options {
+            lease_percent: Some(percent),
+            ..raft::Options::default().with_election_timeout(Duration::from_millis(millis))
+        };
+        let mut nodes = Nodes::<Raft>::new();
+        for id in 1..=3 {
+            nodes.restart(id, &with(50, 500)).await;
+        }
+        for options in [with(0, 800), with(60, 800), with(0, 800), with(50, 300)] {
+            for (id, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
+                nodes.stop(id).await;
+                nodes.commit_at(&others).await;
+                nodes.restart(id, &options).await;
+                nodes.commit_at(&[1, 2, 3]).await;
+            }
+        }
+        // This node could vote while a leader's lease lasts.
+        nodes.restart(1, &with(0, 200)).await;
+        nodes
+            .until_reported(1, "settings_differ", "`election_timeout` is 200ms")
+            .await;
+    });
+}
+
+#[test]
+fn a_permanent_setting_cannot_change_even_on_all_nodes() {
+    in_virtual_time(async {
+        let with = |name, value| {
+            let mut options = multipaxos::Options::default();
+            consensus_core::options::apply::<MultiPaxos>(&mut options, [(name, value)]).unwrap();
+            options
+        };
+        let mut nodes = Nodes::<MultiPaxos>::new();
+        // A mistake can be corrected until the first record is written.
+        nodes.restart(1, &with("alpha", "9")).await;
+        for id in 1..=3 {
+            nodes.restart(id, &Default::default()).await;
+        }
+        nodes.commit_at(&[1, 2, 3]).await;
+        for id in 1..=3 {
+            nodes.stop(id).await;
+        }
+        for (changed, value) in [("phase1", "3"), ("phase2", "3"), ("alpha", "9")] {
+            let mut settings = nodes.cluster.settings::<MultiPaxos>(NodeId(1)).unwrap();
+            settings.protocol = with(changed, value);
+            let started = nodes
+                .cluster
+                .start_with(settings, Limits::default(), Sum::default());
+            let error = started.await.unwrap_err();
+            assert!(
+                matches!(&error, node::StartError::OtherSetting { name, .. } if name == changed),
+                "{error}"
+            );
+        }
+        for id in 1..=3 {
+            nodes.restart(id, &with("keep_bytes", "1KiB")).await;
+        }
+        nodes.commit_at(&[1, 2, 3]).await;
+    });
+}

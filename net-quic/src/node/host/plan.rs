@@ -65,6 +65,7 @@ pub(in crate::node) struct ReplicaPlan {
     pub(super) arrival: Arrival,
     pub(super) runtime: runtime::Options,
     pub(super) cluster_settings: Values,
+    pub(super) has_valid_options: bool,
     /// Some member of the group runs a replica that elects a leader, and so may quiesce.
     pub(super) may_quiesce: bool,
 }
@@ -84,13 +85,21 @@ impl ReplicaPlan {
         let elects = |members: &Members, node| {
             A::config(protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
         };
-        Self::of(request, expected, cluster_settings::<A>(protocol), &elects)
+        let is_valid = A::config(protocol, &expected.initial_members, request.node).is_ok();
+        Self::of(
+            request,
+            expected,
+            cluster_settings::<A>(protocol),
+            is_valid,
+            &elects,
+        )
     }
 
     fn of(
         request: ReplicaRequest,
         expected: ExpectedBootstrap,
         cluster_settings: Values,
+        has_valid_options: bool,
         elects: &dyn Fn(&Members, NodeId) -> bool,
     ) -> Result<Self, StartError> {
         let members = &expected.initial_members;
@@ -111,6 +120,7 @@ impl ReplicaPlan {
                 ..request.runtime
             },
             cluster_settings,
+            has_valid_options,
             may_quiesce,
         })
     }

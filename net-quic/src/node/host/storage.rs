@@ -4,6 +4,7 @@ use super::{Inner, ReplicaPlan, recorder};
 use crate::node::{
     StartError,
     founding::{BootstrapFile, DiskState, InitialMembersOf},
+    permanent,
 };
 use consensus_core::{
     DiskId, Lsn, NodeId,
@@ -120,6 +121,11 @@ impl ReplicaStorage {
     /// Makes the validated start durable, and enforces the initial members' disks from now on.
     /// Blocks on the disk.
     pub(super) fn commit(&mut self, host: &Inner, plan: &ReplicaPlan) -> Result<(), StartError> {
+        // Invalid options are reported when the protocol starts, and must not be stored.
+        if let Some(root) = host.directory.as_ref().filter(|_| plan.has_valid_options) {
+            let has_records = self.own_last() > Lsn::ZERO;
+            permanent::store(&root.group(plan.group), &plan.cluster_settings, has_records)?;
+        }
         if let Some((file, update)) = self.file.as_mut().zip(self.update.take()) {
             file.write(update)?;
         }

@@ -125,3 +125,18 @@ fn a_node_that_agrees_with_the_majority_is_not_in_the_minority() {
     let _equal = Link::new(&local, &node(&[("shards", "4")]), 3);
     assert_eq!(local.minority_difference(GROUP), None);
 }
+
+#[test]
+fn a_limit_rules_out_only_longer_durations() {
+    for (other, verdict) in [
+        (("timeout", "900ms"), Verdict::Deliver),
+        (("timeout", "1.5s"), Verdict::Deliver),
+        (("timeout_at_most", "2s"), Verdict::Deliver),
+        (("timeout", "2s"), Verdict::Differs),
+        (("timeout", "long"), Verdict::Differs),
+    ] {
+        let (limited, other) = (node(&[("timeout_at_most", "1.5s")]), node(&[other]));
+        assert_eq!(Link::new(&limited, &other, 2).verdict(GROUP), verdict);
+        assert_eq!(Link::new(&other, &limited, 2).verdict(GROUP), verdict);
+    }
+}

@@ -203,7 +203,7 @@ impl<A: Runnable> Program<A> {
             // A node that has joined does not count itself among the initial members.
             let is_initial = cluster.config(id).joins == Joins::Founds;
             let members = self.members.iter().filter(|node| is_initial || *node != id);
-            let (members, options) = (&Members::new(members)?, &self.options);
+            let (members, options) = (&Members::new(members)?, &self.draw_options(cluster));
             // The same holds for a replaced replica, so its group would need another list.
             let mut groups = node::stored_groups(&log)?;
             groups.retain(|group| !cluster.replaced.borrow().contains(&(*group, id)));

@@ -1,0 +1,90 @@
+//! Settings that never change in the life of a group, stored in its directory.
+//!
+//! Nodes compare their settings with each other, which misses a change on all of them. New quorum
+//! sizes need not intersect the quorums that chose the stored values, and another α assigns stored
+//! slots to other voters.
+
+use super::{
+    StartError,
+    checked_file::{CheckedFile, is_disk_full},
+    directory::{DataDirectory, failed},
+};
+use crate::transport::cluster_settings::Values;
+use consensus_core::{codec, platform::NodeBug, storage::wal::FileSystem};
+use std::path::Path;
+
+const SETTINGS: CheckedFile = CheckedFile {
+    name: "settings",
+    remedy: "Delete it, and start the node with the settings of the other nodes",
+};
+
+/// The permanent ones among the cluster settings. The algorithm is in the file `founding`, and the
+/// number of shards in every record.
+const NAMES: [&str; 6] = [
+    "phase1",
+    "phase2",
+    "alpha",
+    "replicas",
+    "log_algorithm",
+    "commit_algorithm",
+];
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Stored {
+    Settings { values: Vec<(String, String)> },
+}
+
+codec! {
+    Stored version 1 {
+        1 since 1 Control => Settings { values },
+    }
+}
+
+/// The permanent settings in a group's directory. `None` if its algorithm has none, or no release
+/// after 0.1.2 has run on it.
+pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> Result<Option<Values>, StartError> {
+    let stored = SETTINGS.read(files, dir)?;
+    Ok(stored.map(|Stored::Settings { values }| values.into_iter().collect()))
+}
+
+/// Compares the cluster settings of a start with the stored ones, and returns those. Until the
+/// replica `has_records`, a mistake may still be corrected. Blocks on the disk.
+pub(super) fn check(
+    directory: &DataDirectory,
+    settings: &Values,
+    has_records: bool,
+) -> Result<Values, StartError> {
+    let stored = read(&*directory.files, &directory.dir)?.unwrap_or_default();
+    let changed = stored.iter().find_map(|(name, stored)| {
+        let started = settings.get(name).filter(|started| *started != stored)?;
+        Some(StartError::OtherSetting {
+            dir: directory.dir.clone(),
+            name: name.clone(),
+            stored: stored.clone(),
+            started: started.clone(),
+        })
+    });
+    match changed {
+        Some(error) if has_records && !NodeBug::ChangedSetting.is_planted() => Err(error),
+        _ => Ok(stored),
+    }
+}
+
+/// Like [`check`], and then stores the permanent ones among `settings`.
+pub(super) fn store(
+    directory: &DataDirectory,
+    settings: &Values,
+    has_records: bool,
+) -> Result<(), StartError> {
+    let mut permanent = settings.clone();
+    permanent.retain(|name, _| NAMES.contains(&name.as_str()));
+    if check(directory, settings, has_records)? == permanent {
+        return Ok(());
+    }
+    let values = permanent.into_iter().collect();
+    match SETTINGS.write(directory, &Stored::Settings { values }) {
+        // An upgraded node must start in order to free space. Its next start tries again.
+        Err(error) if is_disk_full(&error) && has_records => Ok(()),
+        written => written.map_err(failed("write", &directory.dir.join(SETTINGS.name))),
+    }
+}
