@@ -22,6 +22,7 @@ mod identity;
 mod joining;
 mod links;
 mod members;
+mod old_copies;
 mod old_reads;
 mod own_authority;
 mod pem;
