@@ -1,7 +1,7 @@
 //! Rolling upgrade: nodes of an earlier release are replaced one at a time while clients write.
 //!
-//! Needs a binary of release 0.1.0 or 0.1.1. The variable `RELEASED_XTASK` has its path, or `build`
-//! to build the last release from this repository's history, or `build-0.1.0` for that release.
+//! Needs a binary of an earlier release. The variable `RELEASED_XTASK` has its path, or `build`
+//! to build the last release from this repository's history, or `build-0.1.0` and so on.
 //! Without the variable the tests print that and pass.
 
 use super::{
@@ -30,6 +30,7 @@ use std::{
 /// The commits of the releases.
 const RELEASE_0_1_0: &str = "af6d793";
 const RELEASE_0_1_1: &str = "50a78a12";
+const RELEASE_0_1_2: &str = "dc93a47b";
 
 /// The release's binary, if there is one.
 fn released() -> Option<&'static Path> {
@@ -37,7 +38,8 @@ fn released() -> Option<&'static Path> {
     let found = FOUND.get_or_init(|| {
         let named = env::var_os("RELEASED_XTASK")?;
         Some(match named.to_str() {
-            Some("build" | "build-0.1.1") => build(RELEASE_0_1_1),
+            Some("build" | "build-0.1.2") => build(RELEASE_0_1_2),
+            Some("build-0.1.1") => build(RELEASE_0_1_1),
             Some("build-0.1.0") => build(RELEASE_0_1_0),
             _ => named.into(),
         })
