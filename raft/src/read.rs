@@ -1,5 +1,10 @@
 //! Linearizable reads without a log entry (ReadIndex) [Ongaro14 §6.4]. The leader serves them
 //! directly; other nodes ask it for the read index.
+//!
+//! A read is confirmed once a quorum was in the leader's term at some time after the read began. A
+//! voter's `ReadIndex` request proves that for its sender, so with three voters a follower's read
+//! needs no heartbeat round. The request may have been delayed, so it proves nothing about other
+//! reads and extends no lease.
 
 use crate::{
     message::Message,
@@ -122,6 +127,26 @@ impl Reads {
             self.waiting.pop_front();
         }
     }
+
+    /// Moves the reads of other nodes to `ready` if the sender and the voters that have responded
+    /// to the read's round form a quorum.
+    fn confirm_forwarded(
+        &mut self,
+        is_quorum: impl Fn(NodeId, u64) -> bool,
+        commit: Index,
+        ready: &mut Vec<(Reader, Index)>,
+    ) {
+        if !self.may_serve {
+            return;
+        }
+        self.waiting.retain(|read| match (read.reader, read.round) {
+            (Reader::Peer(sender, ..), Some(round)) if is_quorum(sender, round) => {
+                ready.push((read.reader, read.index.unwrap_or(commit)));
+                false
+            }
+            _ => true,
+        });
+    }
 }
 
 impl Raft {
@@ -142,7 +167,7 @@ impl Raft {
         self.read(now, Reader::Peer(from, boot, number), effects);
     }
 
-    /// Serves a read from the lease, or queues it for the next heartbeat round.
+    /// Serves a read that the lease or its sender confirms, or queues it for the next heartbeat round.
     fn read(&mut self, now: Time, reader: Reader, effects: &mut Effects<Self>) {
         let (commit, shortest) = (self.commit, *self.config.election_timeout.start());
         let Role::Leader(leader) = &mut self.role else {
@@ -163,6 +188,15 @@ impl Raft {
         }
         if planted!(self.config, ReadBeforeOwnCommit) {
             leader.reads.may_serve = true;
+        }
+        if let Reader::Peer(sender, ..) = reader
+            && leader.reads.may_serve
+            && self
+                .members
+                .voters()
+                .is_quorum(|voter| voter == sender || voter == self.config.node)
+        {
+            return self.complete_read(reader, commit, Early::QuorumHolds, effects);
         }
         let index = leader.reads.may_serve.then_some(commit);
         leader.reads.waiting.push_back(PendingRead {
@@ -218,7 +252,7 @@ impl Raft {
             return;
         };
         let (own, progress) = (leader.reads.round, &leader.progress);
-        let round = voters.reached(|voter| {
+        let round_of = |voter| {
             if voter == node {
                 own
             } else {
@@ -227,9 +261,16 @@ impl Raft {
                     .find(|p| p.peer == voter)
                     .map_or(0, |p| p.round)
             }
-        });
+        };
         let mut ready = Vec::new();
-        leader.reads.confirm(round, commit, &mut ready);
+        leader
+            .reads
+            .confirm(voters.reached(round_of), commit, &mut ready);
+        let is_quorum =
+            |sender, round| voters.is_quorum(|voter| voter == sender || round_of(voter) >= round);
+        leader
+            .reads
+            .confirm_forwarded(is_quorum, commit, &mut ready);
         for (reader, index) in ready {
             // No need to wait for the local disk: committed entries are durable on a quorum.
             self.complete_read(reader, index, Early::QuorumHolds, effects);
