@@ -57,6 +57,14 @@ bugs! {
     ReadyWithHungDisk => "ready-with-hung-disk",
     /// A node starts with other quorum sizes or another α than its log was written with (0.1.2).
     ChangedSetting => "changed-setting",
+    /// A readmitted replica of a host's group 0 takes a member without a disk ID for itself.
+    UnnamedGroupZero => "unnamed-group-zero",
+    /// An initial member on a blank disk ignores later members, and serves an empty group.
+    SecondBootstrap => "second-bootstrap",
+    /// A repeated disk replacement discards the disk that the group has admitted.
+    RepeatedWipe => "repeated-wipe",
+    /// The task of `while_leading` keeps running after the node has lost its leadership.
+    UncancelledLeaderTask => "uncancelled-leader-task",
 }
 
 impl NodeBug {

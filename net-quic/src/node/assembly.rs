@@ -226,7 +226,8 @@ impl Assembly {
             let replica = checksums::Replica { handle, watch };
             checksums.start(&endpoint, replica, Box::pin(running.ended()));
         }
-        let participation = Participation::new(&endpoint, self.group, A::CONTRACT, running.watch());
+        let participation =
+            Participation::new(&endpoint, node, self.group, A::CONTRACT, running.watch());
         let status_source = Arc::new(inspect::StatusSource {
             participation: participation.clone(),
             algorithm: A::NAME,

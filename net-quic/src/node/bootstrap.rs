@@ -21,6 +21,7 @@
 //! named 1        nodes whose disks the operator has named
 //! confirmed 2 3  nodes that have recorded this disk as the node's first
 //! groups 9       groups that were created with this disk or have readmitted it, if it is not the first
+//! grown 0        only if any: groups in which this node has been outgrown (`transport::growth`)
 //! ```
 
 use super::{
@@ -31,6 +32,7 @@ use crate::{
     Endpoint,
     transport::{
         bootstrap::{Bootstrap, Confirmation, DiskQuery, Hold},
+        growth::Doubt,
         snapshots::blocking,
     },
 };
@@ -44,7 +46,7 @@ use std::{
 };
 use tokio::{
     sync::Semaphore,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 const FILE: &str = "bootstrap";
@@ -58,12 +60,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together meet well within this time, and log nothing.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
+/// A replica that only lags has usually caught up after this time, so that nothing is recorded.
+const OUTGROWN_AFTER: Duration = Duration::from_secs(2);
+
 /// The content of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Record {
     named: BTreeSet<NodeId>,
     confirmed: BTreeSet<NodeId>,
     groups: BTreeSet<GroupId>,
+    grown: BTreeSet<GroupId>,
 }
 
 impl Record {
@@ -81,10 +87,16 @@ impl Record {
         let nodes = |nodes: &BTreeSet<NodeId>| -> String {
             nodes.iter().map(|node| format!(" {}", node.0)).collect()
         };
-        let groups = self.groups.iter().map(|group| format!(" {}", group.0));
+        let groups = |groups: &BTreeSet<GroupId>| -> String {
+            groups.iter().map(|group| format!(" {}", group.0)).collect()
+        };
         let (named, confirmed) = (nodes(&self.named), nodes(&self.confirmed));
-        let groups: String = groups.collect();
-        format!("named{named}\nconfirmed{confirmed}\ngroups{groups}\n")
+        let grown = match self.grown.is_empty() {
+            true => String::new(),
+            false => format!("grown{}\n", groups(&self.grown)),
+        };
+        let groups = groups(&self.groups);
+        format!("named{named}\nconfirmed{confirmed}\ngroups{groups}\n{grown}")
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -97,6 +109,7 @@ impl Record {
             named: list(lines.next()?, "named", NodeId)?,
             confirmed: list(lines.next()?, "confirmed", NodeId)?,
             groups: list(lines.next()?, "groups", GroupId)?,
+            grown: list(lines.next().unwrap_or("grown"), "grown", GroupId)?,
         })
     }
 
@@ -197,6 +210,56 @@ impl Confirmations {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Writes `record` unless it is already stored. The caller holds the lock of `received`.
+    async fn replace(
+        self: &Arc<Self>,
+        record: Record,
+        writing: &Arc<Semaphore>,
+    ) -> Result<(), StartError> {
+        if record == *self.stored() {
+            return Ok(());
+        }
+        let (confirmations, writing) = (Arc::clone(self), Arc::clone(writing));
+        blocking(move || {
+            // After the endpoint has shut down, another node may own the directory.
+            let _permit = writing.try_acquire().map_err(io::Error::other)?;
+            record.write(&confirmations.directory)?;
+            *confirmations.stored() = record;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Logs the groups that have outgrown this `node`, and remembers them across restarts, when the
+    /// later members may be down.
+    pub(super) fn track_growth(self: &Arc<Self>, endpoint: &Endpoint, node: NodeId) {
+        let (this, bootstrap) = (Arc::clone(self), Arc::clone(endpoint.bootstrap()));
+        let writing = endpoint.directory_writers();
+        for group in &self.stored().grown {
+            bootstrap.growth.insert(*group);
+        }
+        endpoint.spawn(async move {
+            let mut has_warned = false;
+            loop {
+                bootstrap.growth.observed.notified().await;
+                sleep(OUTGROWN_AFTER).await;
+                let mut outgrown = bootstrap.growth.grown();
+                outgrown.retain(|group| bootstrap.doubt(*group, node) == Some(Doubt::Outgrown));
+                if let Some(group) = outgrown.first().filter(|_| !has_warned) {
+                    tracing::warn!(group = group.0, "{}", Doubt::Outgrown);
+                    has_warned = true;
+                }
+                let _only_writer = this.received.lock().await;
+                let mut record = this.stored().clone();
+                record.grown.append(&mut outgrown);
+                if this.replace(record, &writing).await.is_err() {
+                    // Retry. Meanwhile the evidence is in memory.
+                    bootstrap.growth.observed.notify_one();
+                }
+            }
+        });
+    }
+
     /// Holds back the messages of `group` until the `others` initial members have confirmed this
     /// node's disk. Must be called before the endpoint has a handler for the group.
     pub(super) fn await_for(
@@ -295,18 +358,7 @@ impl Waiter {
         record
             .groups
             .extend(self.needs_group_entry.then_some(self.hold.group));
-        if record == *self.confirmations.stored() {
-            return Ok(());
-        }
-        let (confirmations, writing) = (Arc::clone(&self.confirmations), Arc::clone(&self.writing));
-        blocking(move || {
-            // After the endpoint has shut down, another node may own the directory.
-            let _permit = writing.try_acquire().map_err(io::Error::other)?;
-            record.write(&confirmations.directory)?;
-            *confirmations.stored() = record;
-            Ok(())
-        })
-        .await
+        self.confirmations.replace(record, &self.writing).await
     }
 }
 
@@ -337,6 +389,7 @@ mod tests {
                 named: nodes(named),
                 confirmed: nodes(confirmed),
                 groups: [GroupId(9)].into(),
+                ..Record::default()
             };
             record.awaited(GroupId(group), &nodes(&[2, 3]))
         };
@@ -354,6 +407,7 @@ mod tests {
             named: nodes(&[1]),
             confirmed: nodes(&[2, 30]),
             groups: [GroupId(90)].into(),
+            ..Record::default()
         };
         let text = record.text();
         assert_eq!(Record::parse(&text), Some(record));

@@ -112,6 +112,9 @@ impl Gateway for Calls {
     }
 
     async fn manage(&self, what: Manage) -> Answer {
+        if self.participation.doubt().is_some() {
+            return Answer::Refused(Refusal::NotLeader(None));
+        }
         if let Manage::Change(changes) = &what
             && changes.iter().any(is_context_too_long)
         {
@@ -124,6 +127,9 @@ impl Gateway for Calls {
     }
 
     async fn keep_backup(&self, from: Index) -> Result<Manifest, String> {
+        if let Some(doubt) = self.participation.doubt() {
+            return Err(doubt.to_string());
+        }
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
         let kept = backups.map_err(|error| error.to_string())?.keep(from).await;
         kept.map(|(manifest, _)| manifest)

@@ -25,4 +25,14 @@ impl<A: Runnable> RunningNode<A> {
     pub fn group_changes(&self) -> watch::Receiver<Option<Arc<Group>>> {
         self.running.group()
     }
+
+    /// Rejects clients for six seconds, in every replicated log of this node whose membership has
+    /// never changed. Call it right after the first start if your deployment formats blank disks
+    /// automatically and this node is the only initial member.
+    ///
+    /// Such a node cannot tell a new cluster from the loss of its disk. It stops serving as soon as
+    /// a member that was added later connects, and this call gives those members the time.
+    pub fn await_later_members(&self) {
+        self.endpoint.bootstrap().growth.listen();
+    }
 }

@@ -3,7 +3,7 @@
 use super::bootstrap::describe_wait;
 use crate::{
     Endpoint,
-    transport::{bootstrap::Bootstrap, cluster_settings::ClusterSettings},
+    transport::{bootstrap::Bootstrap, cluster_settings::ClusterSettings, growth::Doubt},
 };
 use consensus_core::{Algorithm, Contract, GroupId, NodeId, runtime::Watch};
 use serde_json::{Map, Value, json};
@@ -28,10 +28,11 @@ pub fn cluster_settings<A: Algorithm>(options: &A::Options) -> BTreeMap<String, 
     settings.into_iter().map(owned).collect()
 }
 
-/// The two conditions under which the transport cuts a replica off from its group: it waits for
-/// bootstrap, or its settings differ. Does not keep the endpoint alive.
+/// The conditions under which a replica is cut off from its group: it waits for bootstrap, may have
+/// bootstrapped a second time, or has different settings. Does not keep the endpoint alive.
 #[derive(Clone)]
 pub(super) struct Participation {
+    node: NodeId,
     group: GroupId,
     contract: Contract,
     watch: Watch,
@@ -42,11 +43,13 @@ pub(super) struct Participation {
 impl Participation {
     pub(super) fn new(
         endpoint: &Endpoint,
+        node: NodeId,
         group: GroupId,
         contract: Contract,
         watch: Watch,
     ) -> Self {
         Self {
+            node,
             group,
             contract,
             watch,
@@ -60,14 +63,23 @@ impl Participation {
         Some(self.bootstrap.hold_of(self.group)?.awaited())
     }
 
-    /// Why the replica cannot serve, if one of the two conditions holds.
+    /// Why the replica's log may not be that of its group.
+    pub(super) fn doubt(&self) -> Option<Doubt> {
+        let has_log = self.contract == Contract::ReplicatedLog;
+        has_log.then(|| self.bootstrap.doubt(self.group, self.node))?
+    }
+
+    /// Why the replica cannot serve, if one of the conditions holds.
     pub(super) fn obstacle(&self) -> Option<String> {
         match self.awaited() {
             Some(awaited) if awaited.is_empty() => Some("bootstrap is completing".to_owned()),
             Some(awaited) => Some(describe_wait(&awaited)),
-            // With a leader the replica has a quorum, so the differing nodes are learners or
-            // non-members.
             None => {
+                if let Some(doubt) = self.doubt() {
+                    return Some(doubt.to_string());
+                }
+                // With a leader the replica has a quorum, so the differing nodes are learners or
+                // non-members.
                 let difference = self.settings.minority_difference(self.group)?;
                 self.watch.status().leader.is_none().then_some(difference)
             }
@@ -85,7 +97,10 @@ impl Participation {
     pub(super) fn is_cut_off(&self) -> bool {
         // A replicated log rejects requests by itself while it has no leader. Other protocols would
         // keep the client waiting for a quorum, or respond from an empty local state.
-        self.contract != Contract::ReplicatedLog && self.obstacle().is_some()
+        match self.contract {
+            Contract::ReplicatedLog => self.doubt().is_some(),
+            _ => self.obstacle().is_some(),
+        }
     }
 
     /// Gives a bootstrap that is in progress a moment. Returns whether the replica is still cut off.

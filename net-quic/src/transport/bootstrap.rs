@@ -6,9 +6,10 @@
 use super::{
     bulk::{self, BulkError, TransferMessage},
     cluster_settings::exchange::SETTINGS_SINCE,
+    growth::{Doubt, Growth},
     shared::Shared,
 };
-use consensus_core::{DiskId, GroupId, NodeId, platform::NodeBug, service::Group};
+use consensus_core::{DiskId, GroupId, Index, NodeId, platform::NodeBug, service::Group};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -38,6 +39,7 @@ pub(crate) struct Bootstrap {
     group_disks: OnceLock<GroupDisks>,
     /// The memberships of the running replicas.
     memberships: Mutex<BTreeMap<GroupId, Membership>>,
+    pub(crate) growth: Arc<Growth>,
 }
 
 /// Keeps one replica from receiving messages.
@@ -131,6 +133,14 @@ impl Bootstrap {
         }
     }
 
+    /// Why the replicated log `group` of this `node` may be a second, empty one.
+    pub(crate) fn doubt(&self, group: GroupId, node: NodeId) -> Option<Doubt> {
+        self.growth.doubt(group, || {
+            let membership = locked(&self.memberships).get(&group)?.borrow().clone()?;
+            Some(membership.index == Index::ZERO && membership.member(node).is_some())
+        })
+    }
+
     fn listed_disk(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         let membership = locked(&self.memberships).get(&group)?.borrow().clone()?;
         Some(membership.member(node)?.disk)
@@ -138,7 +148,7 @@ impl Bootstrap {
 
     /// The disk with which `node` bootstrapped `group`, if that is known. Do not call this while
     /// holding the lock of a peer: the registry takes that lock under its own.
-    pub(super) fn disk_of(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
+    pub(crate) fn disk_of(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         self.group_disks.get()?(group, node).filter(|_| !NodeBug::BlankDisk.is_planted())
     }
 

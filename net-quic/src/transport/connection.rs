@@ -38,6 +38,9 @@ pub(crate) async fn run(
     is_ours: bool,
 ) {
     let node = established.hello.node;
+    // Before attaching, which fails if the peer has already rejected this node's disk.
+    let growth = &shared.bootstrap.growth;
+    growth.observe(GroupId(0), established.hello.claim().standing.listed_at());
     let peer = shared.enter(node);
     let attached = async {
         let position = lineage::run(shared, &connection, &peer, &mut established).await?;

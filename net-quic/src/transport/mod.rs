@@ -32,6 +32,7 @@ pub(crate) mod frame;
 pub(crate) mod group;
 pub(crate) mod group_peers;
 pub(crate) mod group_view;
+pub(crate) mod growth;
 pub(crate) mod handshake;
 pub(crate) mod hello;
 pub(crate) mod host_address;

@@ -3,11 +3,12 @@
 use super::{
     cluster_settings::GROUPS,
     config::{Config, Joins},
+    format::keeps_data,
     stored::{check_number, explain, store_number},
 };
 use crate::exit_status::{refusal, refused};
 use consensus_core::{
-    GroupId,
+    Boot, GroupId,
     runtime::{self, NodeError, Runnable},
 };
 use consensus_node_core::compiled;
@@ -45,6 +46,7 @@ impl<A: Runnable> Replicas<A> {
         // Setting this after the start is safe: nodes with several groups share no group with this
         // one.
         node.require_equal(GROUPS, "1");
+        await_later_members(config, &node);
         Ok(Self {
             all: vec![(GroupId::default(), node)],
             host: None,
@@ -70,7 +72,10 @@ impl<A: Runnable> Replicas<A> {
                 ..options.clone()
             };
             let started = compiled::start_replica(&host, settings);
-            started.await.map(|replica| (group, replica))
+            let started = started
+                .await
+                .inspect(|replica| await_later_members(config, replica));
+            started.map(|replica| (group, replica))
         };
         let starts = stream::iter(config.group_ids()).map(start);
         let all = starts.buffered(CONCURRENT_STARTS).try_collect().await;
@@ -137,6 +142,19 @@ impl<A: Runnable> Replicas<A> {
             replica.shutdown().await?;
         }
         Ok(())
+    }
+}
+
+/// No peer confirms the disk of the only initial member, so at its first start it may replace a
+/// lost one, unless the file names it.
+fn await_later_members<A: Runnable>(config: &Config, replica: &RunningNode<A>) {
+    let is_unconfirmed = matches!(&config.peers[..], [only] if only.disk.is_none());
+    if is_unconfirmed
+        && config.joins == Joins::Founds
+        && keeps_data(config)
+        && replica.boot() == Boot(1)
+    {
+        replica.await_later_members();
     }
 }
 

@@ -18,6 +18,7 @@
 //! Group 0 uses the `founding` file of the data directory itself. A dedicated host writes no other.
 
 use crate::node::{StartError, directory::DataDirectory, founding::write};
+use crate::transport::growth::Growth;
 use consensus_core::{DiskId, GroupId, NodeId, sorted::SortedMap, storage::founding::Founding};
 use std::collections::BTreeSet;
 use std::{
@@ -222,6 +223,7 @@ pub(super) struct MemberDisks {
     /// The disk with which a node was last connected.
     pub(super) connected: DiskLookup,
     pub(super) met: Arc<PeerDisks>,
+    pub(super) growth: Arc<Growth>,
 }
 
 impl MemberDisks {

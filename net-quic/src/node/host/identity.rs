@@ -35,7 +35,10 @@ use consensus_core::{
 };
 use std::{
     cmp::Ordering,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tokio::sync::watch;
@@ -123,6 +126,8 @@ pub(super) struct ReplicaIdentity {
     accepted: Mutex<SortedMap<NodeId, Claim>>,
     /// The replica of each node that the last warning was about.
     warned: Mutex<SortedMap<NodeId, DiskId>>,
+    /// A peer has claimed a committed membership change.
+    has_seen_growth: AtomicBool,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -140,6 +145,7 @@ impl ReplicaIdentity {
             disks,
             accepted: Mutex::default(),
             warned: Mutex::default(),
+            has_seen_growth: AtomicBool::new(false),
         }
     }
 
@@ -230,6 +236,11 @@ impl ReplicaIdentity {
 
     /// Whether this replica accepts a message from `node`.
     fn accepts(&self, node: NodeId, to: Name, sender: Sender) -> bool {
+        // Before the checks, because a group that has readmitted this node once addresses its
+        // messages to that earlier disk.
+        if sender.named_at > Index::ZERO && !self.has_seen_growth.swap(true, Relaxed) {
+            self.disks.growth.observe(self.disks.group, sender.named_at);
+        }
         if !self.is_meant(to) {
             if !self.own.is_initial() {
                 let why = "dropping messages meant for another replica: the group has to add this one under \

@@ -210,6 +210,9 @@ async fn open(
         peer_disks,
         confirmations: metadata.confirmations,
     });
+    if let Some(confirmations) = &inner.confirmations {
+        confirmations.track_growth(&inner.node_context.endpoint, node);
+    }
     if tenancy.is_shared() {
         start_shared_tasks(&inner, metadata.peers);
     }

@@ -277,6 +277,7 @@ impl Host {
                     group,
                     connected: endpoint.weak_last_disks(),
                     met: Arc::clone(&inner.peer_disks),
+                    growth: Arc::clone(&endpoint.bootstrap().growth),
                 };
                 Arc::new(ReplicaIdentity::new(node, own_disk, storage.removed, disks))
             });

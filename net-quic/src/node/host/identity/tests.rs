@@ -19,6 +19,7 @@ fn connected_with(disk: DiskId) -> MemberDisks {
         group: GROUP,
         connected: Box::new(move |node| Some(if node == THREE { disk } else { OTHER })),
         met,
+        growth: Arc::default(),
     }
 }
 
