@@ -3,6 +3,7 @@
 
 use super::{
     GROUP, Host, HostSettings, Settings, StartError,
+    directory::DataDirectory,
     host::{ReplicaPlan, ReplicaRequest},
 };
 use consensus_core::{NodeId, runtime::Runnable};
@@ -28,8 +29,11 @@ impl DedicatedHost {
             group: GROUP,
             initial_members: settings.members.keys().copied().collect(),
             arrival: settings.joins.into(),
+            is_hosted: false,
             runtime: settings.runtime,
         };
+        let root = DataDirectory::of(&settings.durability, &settings.files);
+        let request = request.recall(root).await?;
         let plan = ReplicaPlan::new::<A>(request, &settings.protocol)?;
         let host = HostSettings {
             cluster: settings.cluster,

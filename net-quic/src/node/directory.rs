@@ -4,23 +4,25 @@
 //! founding          protocol and initial members of group 0
 //! snapshots/        snapshots of group 0
 //! bootstrap         nodes that have confirmed this disk
+//! joined            only if this node is not an initial member of group 0
 //! groups/           only on a host
 //!   founding        disk IDs of the peers
 //!   met/founding    first disk ID of each peer
 //!   met/7/founding  disk IDs of initial members that were offline when group 7 was bootstrapped
 //!   7/founding      as for group 0; remains as a tombstone when group 7 is removed
 //!   7/sessions      session limit of group 7
+//!   7/joined
 //!   7/snapshots/
 //! ```
 
-use super::{Durability, GROUP, SNAPSHOTS, StartError, session_limit};
+use super::{Durability, GROUP, SNAPSHOTS, StartError, joins, session_limit};
 use consensus_core::{
     ClusterId, GroupId, Lsn, NodeId,
     sorted::SortedMap,
     storage::{
         founding::{Founders, Founding},
         snapshots::SnapshotStore,
-        wal::{FileSystem, OpenError},
+        wal::{FileSystem, OpenError, RealFileSystem},
     },
 };
 use std::{
@@ -66,6 +68,14 @@ impl DataDirectory {
             files: Arc::clone(files),
             dir: dir.clone(),
         })
+    }
+
+    /// A directory that a tool examines or prepares while no node runs on it.
+    pub(super) fn real(dir: &Path) -> Self {
+        Self {
+            files: Arc::new(RealFileSystem),
+            dir: dir.to_owned(),
+        }
     }
 
     /// The subdirectory of this data directory that holds all groups except group 0.
@@ -200,6 +210,7 @@ impl DataDirectory {
         founding.removed = last;
         let written = founding.write(&*self.files, &self.dir);
         written.map_err(failed("update of the founding file", &self.dir))?;
+        self.remove_file(&self.dir.join(joins::FILE))?;
         self.remove_limit()?;
         self.remove_snapshots()
     }
@@ -207,10 +218,13 @@ impl DataDirectory {
     /// Deletes the group's session limit, if any: other nodes may have a new group under the same
     /// ID.
     fn remove_limit(&self) -> Result<(), StartError> {
-        let file = session_limit::file(&self.dir);
-        match self.files.remove(&file) {
+        self.remove_file(&session_limit::file(&self.dir))
+    }
+
+    fn remove_file(&self, file: &Path) -> Result<(), StartError> {
+        match self.files.remove(file) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(failed("remove", &file)),
+            removed => removed.map_err(failed("remove", file)),
         }
     }
 

@@ -1,8 +1,29 @@
 //! How a node became a member. Its hello reports this to its peers.
+//!
+//! A replica that is not an initial member records that in the file `joined` of its group's
+//! directory. The file holds one line twice, so that damage is detected:
+//!
+//! ```text
+//! new among 1 2 3       the initial members
+//! again 812 among 2 3   the entry that may have added it without a disk ID, or 0
+//! ```
 
-use consensus_core::{DiskId, Index, admission::OwnDisk};
+use super::{
+    StartError,
+    directory::{DataDirectory, failed, replace_file},
+};
+use consensus_core::{DiskId, GroupId, Index, NodeId, admission::OwnDisk};
+use std::{
+    io::{self, ErrorKind},
+    path::Path,
+};
 
-/// How a node became a member of its group. Must be the same at each of its starts.
+pub(super) const FILE: &str = "joined";
+pub(super) const FILE_NEW: &str = "joined.new";
+const FILE_MAX: u64 = 4 << 10;
+
+/// How a node became a member of its group. Only its first start needs this: a data directory
+/// remembers that it has joined.
 ///
 /// Only groups with a replicated log accept new members, and shards readmit only their initial
 /// members: see [`Management`](consensus_core::runtime::Management). A new member starts as a
@@ -60,6 +81,107 @@ impl Arrival {
             Self::Replacement { unnamed_from } => {
                 let disk = OwnDisk::replacement(disk);
                 unnamed_from.map_or(disk, |entry| disk.or_unnamed_from(entry))
+            }
+        }
+    }
+}
+
+/// The content of the file `joined`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct JoinRecord {
+    pub(super) arrival: Arrival,
+    /// The members that the replica assumes until it has received the log. They stand in for the
+    /// initial members if this node was the only one.
+    pub(super) among: Vec<NodeId>,
+}
+
+impl JoinRecord {
+    fn text(&self) -> String {
+        let arrival = match self.arrival {
+            Arrival::InitialMember => unreachable!("an initial member has not joined"),
+            Arrival::NewNode => "new".to_owned(),
+            Arrival::Replacement { unnamed_from } => {
+                format!("again {}", unnamed_from.unwrap_or_default().0)
+            }
+        };
+        let among: String = self.among.iter().map(|node| format!(" {node}")).collect();
+        format!("{arrival} among{among}\n").repeat(2)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (arrival, among) = text.lines().next()?.split_once(" among")?;
+        let arrival = match arrival.strip_prefix("again ") {
+            Some(index) => Arrival::Replacement {
+                unnamed_from: Some(Index(index.parse().ok()?)).filter(|index| *index > Index::ZERO),
+            },
+            None => Arrival::NewNode,
+        };
+        let among = among
+            .split_whitespace()
+            .map(|node| node.parse().ok().map(NodeId));
+        let among = among.collect::<Option<_>>()?;
+        Some(Self { arrival, among }).filter(|record| record.text() == text)
+    }
+
+    /// Blocks on the disk.
+    pub(super) fn read(directory: &DataDirectory) -> Result<Option<Self>, StartError> {
+        let file = directory.dir.join(FILE);
+        let bytes = match directory.files.read(&file, FILE_MAX) {
+            // Opening the log reports a path that is no directory.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return Ok(None);
+            }
+            read => read.map_err(failed("read", &file))?,
+        };
+        let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
+        let damaged = "it is damaged: make its two lines equal, or have the group readmit the node";
+        let damaged = || failed("read", &file)(io::Error::new(ErrorKind::InvalidData, damaged));
+        record.map(Some).ok_or_else(damaged)
+    }
+
+    /// Blocks on the disk.
+    pub(super) fn write(
+        &self,
+        DataDirectory { files, dir }: &DataDirectory,
+    ) -> Result<(), StartError> {
+        let written = replace_file(&**files, dir, (FILE, FILE_NEW), self.text().as_bytes());
+        written.map_err(failed("write", &dir.join(FILE)))
+    }
+}
+
+impl Joins {
+    /// How the replica of `group` in the data directory `dir` has joined. `None` for an initial
+    /// member, before the first start, and if only a release before 0.1.3 has used the directory.
+    ///
+    /// # Errors
+    /// If the record cannot be read.
+    pub fn stored(dir: &Path, group: GroupId) -> Result<Option<Self>, StartError> {
+        let record = JoinRecord::read(&DataDirectory::real(dir).group(group))?;
+        Ok(record.map(|record| match record.arrival {
+            Arrival::InitialMember => Self::Founds,
+            Arrival::NewNode => Self::New,
+            Arrival::Replacement { unnamed_from } => Self::Again(unnamed_from.unwrap_or(Index(1))),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_read_back_and_any_flipped_bit_is_detected() {
+        for joins in [Joins::New, Joins::Again(Index(1)), Joins::Again(Index(812))] {
+            let (arrival, among) = (joins.into(), vec![NodeId(2), NodeId(30)]);
+            let record = JoinRecord { arrival, among };
+            let text = record.text();
+            assert_eq!(JoinRecord::parse(&text), Some(record));
+            for bit in 0..8 * text.len() {
+                let mut bytes = text.clone().into_bytes();
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                assert_eq!(JoinRecord::parse(&String::from_utf8_lossy(&bytes)), None);
             }
         }
     }

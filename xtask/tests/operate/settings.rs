@@ -124,6 +124,21 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
         let is_written = |line: &&str| line.starts_with("joins = ") || line.starts_with("disk = ");
         let written: Vec<_> = newer.lines().filter(is_written).take(2).collect();
 
+        // The data directory knows how the node has joined.
+        cluster.stop_node(3);
+        fs::write(&file, &older).unwrap();
+        directory.ended(0, &["node", "--check", "--config", "old/node-3.toml"]);
+        cluster.start_node(3, Path::new(crate::program()));
+        let has_leader = |status: &serde_json::Value| {
+            status["leader"].is_u64()
+                || (0..2).all(|group| status["groups"][group]["leader"].is_u64())
+        };
+        until_all(&cluster, "knows a leader", has_leader).await;
+        // A directory of release 0.1.2 does not.
+        for group in ["", "groups/1", "groups/2"] {
+            let _ = fs::remove_file(cluster.dir.join("data-3").join(group).join("joined"));
+        }
+
         fs::write(&file, format!("commit_delay = \"1ms\"\n{older}")).unwrap();
         cluster.hang_up();
         let log = cluster.until_logged(3, "commit_delay is in force");

@@ -36,6 +36,7 @@ use std::{
 pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     let (mut config, mut problems) = Config::parse(file)?;
     super::name_algorithm::<R>(&mut config);
+    super::data_directory::recall_joins(&mut config);
     protocol::<R>(&config, &mut problems);
     let can_rejoin = super::can_rejoin::<R>(&config);
     problems.extend(config.shared_address(super::holds_groups::<R>(&config.algorithm)));

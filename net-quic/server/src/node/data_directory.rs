@@ -1,7 +1,7 @@
 //! Checks a node's data directory against its configuration, and words the remedies for a mismatch.
 
 use super::{
-    config::{Config, Joins},
+    config::{Config, Disk, Joins},
     format::keeps_data,
     rejoin::joins,
     renewal::{archive_names, lock, resolve_symlinks},
@@ -23,6 +23,20 @@ const REJOIN_ADVICE: [&str; 3] = [
     ", or let the node rejoin as a new one",
     ", or have the group add the node again",
 ];
+
+/// Takes `joins` and `disk` from the data directory if the file predates the node's last
+/// `--rejoin`, for example because a deployment tool has written it again.
+pub(super) fn recall_joins(config: &mut Config) {
+    let group = config.group_ids().next().unwrap_or_default();
+    // The start reports a directory that cannot be read.
+    if config.joins == Joins::Founds
+        && config.lists_others()
+        && let Ok(Some(node::Joins::Again(index))) = node::Joins::stored(&config.data, group)
+        && let Ok((_, disk)) = wal::whose(&config.data)
+    {
+        (config.joins, config.disk) = (config.readmitted(index), Some(Disk(disk)));
+    }
+}
 
 /// Records the configured disk IDs in the data directory, so that the node accepts no other disks
 /// for the initial members.

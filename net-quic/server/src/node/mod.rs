@@ -64,6 +64,7 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     }
     let mut config = Config::read(&flags.config)?;
     name_algorithm::<R>(&mut config);
+    data_directory::recall_joins(&mut config);
     if let Some(supervisor) = config.supervisor.filter(|parent| !parent.is_remote()) {
         crate::supervised::die_with(supervisor.process)?;
         crate::supervised::take_name();

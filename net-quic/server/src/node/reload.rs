@@ -63,7 +63,12 @@ impl Reloader {
             Some(_) => None,
             None => {
                 let file = self.file.clone();
-                let read = blocking(move || Config::read(&file)).await;
+                let read = blocking(move || {
+                    let mut config = Config::read(&file)?;
+                    super::data_directory::recall_joins(&mut config);
+                    anyhow::Ok(config)
+                })
+                .await;
                 let read = read.and_then(|mut new| {
                     super::name_algorithm::<R>(&mut new);
                     super::accept_addresses::<R>(&self.file, &new)?;

@@ -5,14 +5,26 @@
 use super::ReplicaSettings;
 use crate::{
     node::{
-        GROUP, StartError, cluster_settings, founding::ExpectedBootstrap, joins::Arrival,
-        liveness::RESERVED, random_u64,
+        GROUP, StartError, cluster_settings,
+        directory::{DataDirectory, is_tombstone},
+        durability::run_blocking,
+        founding::ExpectedBootstrap,
+        joins::{Arrival, JoinRecord},
+        liveness::RESERVED,
+        random_u64,
     },
     transport::cluster_settings::Values,
 };
 use consensus_core::{
     Contract, GroupId, Index, Members, NodeId,
+    platform::NodeBug,
     runtime::{self, Runnable},
+};
+use futures_util::future::BoxFuture;
+
+/// A replica to which every entry refers that lists its node without a disk ID.
+const ANY_UNNAMED: Arrival = Arrival::Replacement {
+    unnamed_from: Some(Index(1)),
 };
 
 /// The caller's parameters for starting a replica.
@@ -22,10 +34,63 @@ pub(in crate::node) struct ReplicaRequest {
     /// The initial members. May include `node` even if it is being readmitted.
     pub(in crate::node) initial_members: Vec<NodeId>,
     pub(in crate::node) arrival: Arrival,
+    /// The replica runs on a shared host.
+    pub(in crate::node) is_hosted: bool,
     pub(in crate::node) runtime: runtime::Options,
 }
 
 impl ReplicaRequest {
+    /// Completes the request with the record in the data directory `root` of how the replica has
+    /// joined. Boxed, so that it is not compiled again in every crate that starts a node.
+    pub(in crate::node) fn recall(
+        mut self,
+        root: Option<DataDirectory>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let Some(directory) = root.map(|root| root.group(self.group)) else {
+                return Ok(self);
+            };
+            run_blocking(move || self.read_arrival(&directory).map(|()| self)).await
+        })
+    }
+
+    fn read_arrival(&mut self, directory: &DataDirectory) -> Result<(), StartError> {
+        let Some(record) = JoinRecord::read(directory)? else {
+            // Up to release 0.1.2, group 0 could add a host without a disk ID. It stays a member.
+            let may_be_unnamed = self.is_hosted
+                && self.group == GROUP
+                && self.arrival != Arrival::InitialMember
+                && !self.initial_members.contains(&self.node);
+            if may_be_unnamed && directory.founding(GROUP, false)?.protocol.is_some() {
+                self.arrival = ANY_UNNAMED;
+            }
+            return Ok(());
+        };
+        // The record of a replica that was removed from this host does not apply to its successor.
+        if self.group != GROUP && is_tombstone(&directory.founding(self.group, false)?) {
+            return Ok(());
+        }
+        // Only the caller can know of an entry that has added the node without a disk ID since.
+        let names_entry = matches!(
+            self.arrival,
+            Arrival::Replacement {
+                unnamed_from: Some(_)
+            }
+        );
+        // A node that was started as a new one by mistake is corrected by starting it as a
+        // replacement.
+        let is_correction = record.arrival == Arrival::NewNode
+            && matches!(self.arrival, Arrival::Replacement { .. })
+            && (!self.is_hosted || self.initial_members.contains(&self.node));
+        if !names_entry && !is_correction {
+            self.arrival = record.arrival;
+        }
+        if self.initial_members == [self.node] {
+            self.initial_members.extend(record.among);
+        }
+        Ok(())
+    }
+
     /// The members with which the protocol starts. `readmits` is true if the protocol can give an
     /// initial member a new disk.
     fn members(&self, contract: Contract, readmits: bool) -> Result<Members, StartError> {
@@ -63,6 +128,8 @@ pub(in crate::node) struct ReplicaPlan {
     pub(super) initial_members: Vec<NodeId>,
     pub(super) expected: ExpectedBootstrap,
     pub(super) arrival: Arrival,
+    /// The content that the file `joined` should have. `None` for an initial member.
+    pub(super) joined: Option<JoinRecord>,
     pub(super) runtime: runtime::Options,
     pub(super) cluster_settings: Values,
     pub(super) has_valid_options: bool,
@@ -111,6 +178,10 @@ impl ReplicaPlan {
             arrival => arrival,
         };
         Ok(Self {
+            joined: (arrival != Arrival::InitialMember).then(|| JoinRecord {
+                arrival: request.arrival,
+                among: members.iter().collect(),
+            }),
             group: request.group,
             initial_members: request.initial_members,
             expected,
@@ -126,25 +197,31 @@ impl ReplicaPlan {
     }
 
     /// The plan for a replica on a shared host, and its protocol's options.
-    pub(super) fn hosted<A: Runnable>(
+    pub(super) async fn hosted<A: Runnable>(
         node: NodeId,
+        root: Option<DataDirectory>,
         settings: ReplicaSettings<A>,
     ) -> Result<(Self, A::Options), StartError> {
-        // Only group 0 may add a new node without a disk ID, because single-group nodes can join
-        // it. Messages of other groups name the replica that they are meant for.
-        let may_be_unnamed = settings.group == GROUP && !settings.founders.contains(&node);
         let request = ReplicaRequest {
             node,
             group: settings.group,
             initial_members: settings.founders.into_iter().collect(),
             arrival: match settings.joins {
                 false => Arrival::InitialMember,
-                true => Arrival::Replacement {
-                    unnamed_from: may_be_unnamed.then_some(Index(1)),
-                },
+                // The settings do not say whether the node had an earlier disk, so a member without
+                // a disk ID may be that disk.
+                true => Arrival::Replacement { unnamed_from: None },
             },
+            is_hosted: true,
             runtime: settings.runtime,
         };
+        let mut request = request.recall(root).await?;
+        if request.group == GROUP
+            && NodeBug::UnnamedGroupZero.is_planted()
+            && request.arrival != Arrival::InitialMember
+        {
+            request.arrival = ANY_UNNAMED;
+        }
         let plan = Self::new::<A>(request, &settings.protocol)?;
         Ok((plan, settings.protocol))
     }

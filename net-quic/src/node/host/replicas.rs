@@ -132,7 +132,8 @@ impl Host {
         limits: Limits,
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
-        let (plan, protocol) = ReplicaPlan::hosted(self.id(), settings)?;
+        let root = self.inner.directory.clone();
+        let (plan, protocol) = ReplicaPlan::hosted(self.id(), root, settings).await?;
         self.start_machine(plan, protocol, limits, machine, Wiring::any_group)
             .await
     }
@@ -152,7 +153,8 @@ impl Host {
         settings: ReplicaSettings<A>,
         service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<RunningNode<A>, StartError> {
-        let (plan, protocol) = ReplicaPlan::hosted(self.id(), settings)?;
+        let root = self.inner.directory.clone();
+        let (plan, protocol) = ReplicaPlan::hosted(self.id(), root, settings).await?;
         let service = any_service(service);
         self.start_planned(plan, protocol, Arc::default(), service, Wiring::any_group)
             .await

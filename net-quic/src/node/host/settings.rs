@@ -83,8 +83,9 @@ pub struct ReplicaSettings<A: Runnable> {
     pub group: GroupId,
     /// The initial members. Must be the same at every start of every replica.
     pub founders: BTreeSet<NodeId>,
-    /// True if this replica is added after bootstrap. The group then lists it under the
-    /// [disk ID](crate::node::RunningNode::disk) of the running replica. Default: false.
+    /// True if this replica is added after bootstrap. The group must then list it under the
+    /// [disk ID](crate::node::RunningNode::disk) of the running replica. Only its first start needs
+    /// this. Default: false.
     pub joins: bool,
     /// Protocol options, shared by the whole group.
     pub protocol: A::Options,

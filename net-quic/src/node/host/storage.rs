@@ -5,6 +5,7 @@ use crate::node::{
     StartError,
     founding::{BootstrapFile, DiskState, InitialMembersOf},
     permanent,
+    joins::JoinRecord,
 };
 use consensus_core::{
     DiskId, Lsn, NodeId,
@@ -118,6 +119,24 @@ impl ReplicaStorage {
         Ok(())
     }
 
+    fn record_arrival(&self, host: &Inner, plan: &ReplicaPlan) -> Result<(), StartError> {
+        let Some((root, record)) = host.directory.as_ref().zip(plan.joined.as_ref()) else {
+            return Ok(());
+        };
+        let directory = root.group(plan.group);
+        if JoinRecord::read(&directory)?.as_ref() == Some(record) {
+            return Ok(());
+        }
+        match record.write(&directory) {
+            // The replica has run before, and must restart even on a full disk.
+            Err(error) if self.own_last() > Lsn::ZERO => {
+                tracing::warn!("the next start must again say how this node joined: {error}");
+                Ok(())
+            }
+            written => written,
+        }
+    }
+
     /// Makes the validated start durable, and enforces the initial members' disks from now on.
     /// Blocks on the disk.
     pub(super) fn commit(&mut self, host: &Inner, plan: &ReplicaPlan) -> Result<(), StartError> {
@@ -126,6 +145,8 @@ impl ReplicaStorage {
             let has_records = self.own_last() > Lsn::ZERO;
             permanent::store(&root.group(plan.group), &plan.cluster_settings, has_records)?;
         }
+        // Before the `founding` file, which without this record looks like that of release 0.1.2.
+        self.record_arrival(host, plan)?;
         if let Some((file, update)) = self.file.as_mut().zip(self.update.take()) {
             file.write(update)?;
         }
