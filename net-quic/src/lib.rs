@@ -54,6 +54,7 @@ pub mod recovery;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod site;
+pub mod status;
 #[cfg(feature = "processes")]
 pub mod testing;
 mod transport;

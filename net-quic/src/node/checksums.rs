@@ -2,13 +2,13 @@
 //! them with the reference in the log. See [`consensus_core::service::checksum`].
 
 use super::{RunningNode, assembly::Ended};
+use crate::status::{ChecksumStatus, ChecksumsStatus, ComparisonStatus};
 use crate::{Endpoint, transport::snapshots::blocking};
 use consensus_core::{
     GroupId, Index, NodeId, Sequence,
     runtime::{Handle, Runnable, Watch},
     service::checksum::{CLIENT, Checker, Checksum, ChecksumError, Command, Reference},
 };
-use serde_json::json;
 use std::{
     collections::VecDeque,
     convert::Infallible,
@@ -121,24 +121,26 @@ impl Checksums {
 
     /// The part of the node's status that [`compare_checksums`](crate::Client::compare_checksums)
     /// reads. Checksums are strings, because many JSON parsers round large numbers.
-    pub(super) fn status(&self) -> serde_json::Value {
-        let comparison = self.comparison().map(|comparison| {
-            json!({
-                "index": comparison.index.0,
-                "with": comparison.with.0,
-                "equal": comparison.is_equal,
-            })
+    pub(super) fn status(&self) -> ChecksumsStatus {
+        let comparison = self.comparison().map(|comparison| ComparisonStatus {
+            index: comparison.index.0,
+            with: comparison.with.0,
+            equal: comparison.is_equal,
         });
         let record = |record: &Record| {
             let own = record.own.as_ref();
-            json!({
-                "index": record.index.0,
-                "value": own.and_then(|own| own.as_ref().ok()).map(|value| format!("{value:016x}")),
-                "error": own.and_then(|own| own.as_ref().err()).map(ToString::to_string),
-            })
+            ChecksumStatus {
+                index: record.index.0,
+                value: own
+                    .and_then(|own| own.as_ref().ok())
+                    .map(|value| format!("{value:016x}")),
+                error: own
+                    .and_then(|own| own.as_ref().err())
+                    .map(ToString::to_string),
+            }
         };
         let recent: Vec<_> = self.state().records.iter().map(record).collect();
-        json!({ "recent": recent, "comparison": comparison })
+        ChecksumsStatus { recent, comparison }
     }
 
     fn finish(&self, index: Index, own: Result<u64, ChecksumError>) {

@@ -2,6 +2,10 @@
 
 use super::{checksums::Checksums, participation::Participation};
 use crate::Stats;
+use crate::status::{
+    LogStatus, MemberStatus, MembershipStatus, NodeStatus, PeerStatus, ReplicaStatus,
+    SnapshotsStatus, TransferStatus,
+};
 use crate::transport::snapshots::{SnapshotTransfers, Transfer};
 #[cfg(feature = "monitor")]
 use consensus_core::runtime::Lag;
@@ -11,7 +15,6 @@ use consensus_core::{
     runtime::Watch,
     service::Group,
 };
-use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -102,52 +105,58 @@ impl StatusSource {
         let snapshots = snapshots.unwrap_or_default();
         let counts = self.watch.counts();
         let stages = counts.stages_us();
-        let counted: BTreeMap<_, _> = counts.iter().collect();
-        let connected: Vec<_> = connected.iter().map(|node| node.0).collect();
-        let mut text = json!({
-            "algorithm": self.algorithm,
-            "version": env!("CARGO_PKG_VERSION"),
-            "node": self.node.0,
-            "boot": self.boot.0,
-            "disk": self.disk.to_string(),
-            "leader": status.leader.map(|node| node.0),
-            "status": status.protocol,
-            "log": status.log.as_ref().map(|view| log(view, counts.applied)),
-            "members": self.group.borrow().as_deref().map(members),
-            "round_trips_us": round_trips
-                .iter()
-                .map(|(node, time)| (node.to_string(), micros(*time)))
-                .collect::<BTreeMap<_, _>>(),
-            "timeouts_us": self.watch.timeouts().map(|set| json!({ set.option(): micros(set.value()) })),
-            "last": status.last.0,
-            "durable": status.durable.0,
-            "disk_full": status.disk_full,
-            "connected": connected,
-            "certificate_expires_seconds": certificate_expires.as_secs(),
-            "snapshots": {
-                "kept": snapshots.kept,
-                "not_kept": snapshots.not_kept,
-                "sent": snapshots.sent,
-                "failed": snapshots.failed,
-                "received": snapshots.received,
-                "sending": snapshots.sending.iter().map(transfer).collect::<Vec<_>>(),
-                "receiving": snapshots.receiving.as_ref().map(transfer),
-            },
-            "counts": counted,
-            "stages_us": {
-                "queue": stages.queue,
-                "sync": stages.sync,
-                "network": stages.network,
-                "apply": stages.apply,
-            },
-            "transport": self.stats.all(),
-        });
-        // Read after the applied index, so that a checksum at that index is never missing.
-        text["checksums"] = json!(self.checksums.as_deref().map(Checksums::status));
-        for (name, value) in self.participation.status() {
-            text[name] = value;
-        }
-        text.to_string()
+        let stages = [
+            ("queue", stages.queue),
+            ("sync", stages.sync),
+            ("network", stages.network),
+            ("apply", stages.apply),
+        ];
+        let round_trips = round_trips.iter().map(|(node, time)| (node, micros(*time)));
+        let group = self.group.borrow().clone();
+        let replica = ReplicaStatus {
+            algorithm: self.algorithm.to_owned(),
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            leader: status.leader.map(|node| node.0),
+            status: status.protocol,
+            log: status.log.as_ref().map(|view| log(view, counts.applied)),
+            members: group.map(|group| members(&group, &self.participation)),
+            round_trips_us: by_name(round_trips),
+            timeouts_us: self
+                .watch
+                .timeouts()
+                .map(|set| by_name([(set.option(), micros(set.value()))])),
+            last: Some(status.last.0),
+            durable: Some(status.durable.0),
+            snapshots: Some(SnapshotsStatus {
+                kept: snapshots.kept,
+                not_kept: Some(snapshots.not_kept),
+                sent: snapshots.sent,
+                failed: snapshots.failed,
+                received: snapshots.received,
+                sending: snapshots.sending.iter().map(transfer).collect(),
+                receiving: snapshots.receiving.as_ref().map(transfer),
+            }),
+            stages_us: by_name(stages),
+            // Read after the applied index, so that a checksum at that index is never missing.
+            checksums: self.checksums.as_deref().map(Checksums::status),
+        };
+        let participation = self.participation.status();
+        let status = NodeStatus {
+            node: self.node.0,
+            boot: Some(self.boot.0.into()),
+            disk: Some(self.disk.to_string()),
+            disk_full: Some(status.disk_full),
+            connected: connected.iter().map(|node| node.0).collect(),
+            certificate_expires_seconds: Some(certificate_expires.as_secs()),
+            counts: by_name(counts.iter()),
+            transport: by_name(self.stats.all()),
+            settings: Some(participation.settings),
+            settings_differ: participation.differences,
+            bootstrap_awaits: participation.awaited,
+            replica: Some(replica),
+            host: None,
+        };
+        status.to_json()
     }
 }
 
@@ -159,35 +168,49 @@ fn snapshot_lag(arriving: Option<Transfer>, applied: u64) -> Option<Lag> {
     (missing > 0).then_some(Lag::Entries(missing))
 }
 
-fn members(group: &Group) -> serde_json::Value {
+pub(super) fn by_name<T>(
+    values: impl IntoIterator<Item = (impl ToString, T)>,
+) -> BTreeMap<String, T> {
+    let values = values.into_iter();
+    values
+        .map(|(name, value)| (name.to_string(), value))
+        .collect()
+}
+
+fn members(group: &Group, participation: &Participation) -> MembershipStatus {
     let address = |member: &Member| {
         // Show the address as the log has it, even if it is not connectable.
         let socket = crate::address_of(member).map(|address| address.to_string());
         socket.or_else(|| Some(crate::host_of(member)?.to_string()))
     };
     let member = |member: &Member| {
-        json!({
-            "node": member.node.0,
-            "disk": (member.disk != DiskId::default()).then(|| member.disk.to_string()),
-            "address": address(member),
-        })
+        let is_named = member.disk != DiskId::default();
+        let recorded = participation
+            .bootstrap_disk(member.node)
+            .filter(|_| !is_named);
+        MemberStatus {
+            node: member.node.0,
+            disk: is_named.then(|| member.disk.to_string()),
+            bootstrap_disk: recorded.map(|disk| disk.to_string()),
+            address: address(member),
+        }
     };
     let list = |members: &[Member]| members.iter().map(member).collect::<Vec<_>>();
-    json!({
-        "index": group.index.0,
-        "settled": group.is_settled,
-        "voters": list(&group.members.voters),
-        "outgoing": list(&group.members.outgoing),
-        "learners": list(&group.members.learners),
-    })
+    MembershipStatus {
+        index: group.index.0,
+        settled: group.is_settled,
+        voters: list(&group.members.voters),
+        outgoing: list(&group.members.outgoing),
+        learners: list(&group.members.learners),
+    }
 }
 
-fn transfer(transfer: &Transfer) -> serde_json::Value {
-    json!({
-        "peer": transfer.peer.0,
-        "bytes": transfer.bytes,
-        "size": transfer.size,
-    })
+fn transfer(transfer: &Transfer) -> TransferStatus {
+    TransferStatus {
+        peer: transfer.peer.0,
+        bytes: transfer.bytes,
+        size: transfer.size,
+    }
 }
 
 fn micros(time: Duration) -> u64 {
@@ -200,27 +223,25 @@ pub(super) fn last_and_committed(view: &LogView, applied: u64) -> (u64, u64) {
     (view.last.0.max(applied), view.commit.0.max(applied))
 }
 
-fn log(view: &LogView, applied: u64) -> serde_json::Value {
+fn log(view: &LogView, applied: u64) -> LogStatus {
     let (last, committed) = last_and_committed(view, applied);
-    let peer = |peer: &PeerView| {
-        json!({
-            "node": peer.node.0,
-            "matched": peer.matched.0,
-            "in_flight": peer.in_flight(),
-            "snapshot": peer.snapshot,
-            "active": peer.active,
-        })
+    let peer = |peer: &PeerView| PeerStatus {
+        node: peer.node.0,
+        matched: peer.matched.0,
+        in_flight: peer.in_flight(),
+        snapshot: peer.snapshot,
+        active: peer.active,
     };
-    json!({
-        "role": view.role.name(),
-        "epoch": view.epoch.to_string(),
-        "last": last,
-        "commit": committed,
-        "applied": applied,
-        "base": view.base.0,
-        "bytes": view.bytes,
-        "peers": view.peers.iter().map(peer).collect::<Vec<_>>(),
-    })
+    LogStatus {
+        role: view.role.name().to_owned(),
+        epoch: view.epoch.to_string(),
+        last,
+        commit: committed,
+        applied,
+        base: view.base.0,
+        bytes: view.bytes as u64,
+        peers: view.peers.iter().map(peer).collect::<Vec<_>>(),
+    }
 }
 
 #[cfg(test)]

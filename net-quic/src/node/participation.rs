@@ -5,8 +5,7 @@ use crate::{
     Endpoint,
     transport::{bootstrap::Bootstrap, cluster_settings::ClusterSettings, growth::Doubt},
 };
-use consensus_core::{Algorithm, Contract, GroupId, NodeId, runtime::Watch};
-use serde_json::{Map, Value, json};
+use consensus_core::{Algorithm, Contract, DiskId, GroupId, NodeId, runtime::Watch};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -109,11 +108,22 @@ impl Participation {
         self.is_cut_off()
     }
 
+    /// The disk with which `node` bootstrapped the group, if this node has recorded it.
+    pub(super) fn bootstrap_disk(&self, node: NodeId) -> Option<DiskId> {
+        self.bootstrap.disk_of(self.group, node)
+    }
+
     /// Fields of the replica's status.
-    pub(super) fn status(&self) -> Map<String, Value> {
+    pub(super) fn status(&self) -> ParticipationStatus {
         let awaited = self.awaited().unwrap_or_default();
         status(&self.settings, Some(self.group), &awaited)
     }
+}
+
+pub(super) struct ParticipationStatus {
+    pub(super) settings: BTreeMap<String, String>,
+    pub(super) differences: Vec<String>,
+    pub(super) awaited: Vec<u16>,
 }
 
 /// Fields of the status of a replica, or without a `group` of a whole host.
@@ -121,15 +131,14 @@ pub(super) fn status(
     settings: &ClusterSettings,
     group: Option<GroupId>,
     awaited: &BTreeSet<NodeId>,
-) -> Map<String, Value> {
+) -> ParticipationStatus {
     let differences = match group {
         Some(_) => settings.differences(group).into_values().collect(),
         None => settings.all_differences(),
     };
-    let awaited: Vec<_> = awaited.iter().map(|node| node.0).collect();
-    Map::from_iter([
-        ("settings".to_owned(), json!(settings.local(group))),
-        ("settings_differ".to_owned(), json!(differences)),
-        ("bootstrap_awaits".to_owned(), json!(awaited)),
-    ])
+    ParticipationStatus {
+        settings: settings.local(group),
+        differences: Vec::from_iter(differences),
+        awaited: awaited.iter().map(|node| node.0).collect(),
+    }
 }

@@ -27,8 +27,10 @@ pub(super) use wiring::Wiring;
 
 use super::{
     Durability, StartError, assembly::NodeContext, bootstrap::Confirmations,
-    directory::DataDirectory, liveness::LivenessMonitor, participation, transfer_leadership,
+    directory::DataDirectory, inspect::by_name, liveness::LivenessMonitor, participation,
+    transfer_leadership,
 };
+use crate::status::{GroupStatus, HostStatus, NodeStatus};
 use crate::{Endpoint, HostAddress, Identity, NetError, Stats};
 use consensus_core::{
     Boot, ClusterId, DiskId, NodeId,
@@ -38,7 +40,6 @@ use consensus_core::{
 use disks::PeerDisks;
 use groups::Groups;
 use open_disk::OpenDisk;
-use serde_json::json;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -312,45 +313,50 @@ impl Inner {
         let groups = self.groups.list();
         let groups = groups.iter().map(|hosted| {
             let watch = watches.get(&hosted.group);
-            json!({
-                "group": hosted.group.0,
-                "state": match &hosted.state {
+            GroupStatus {
+                group: hosted.group.0,
+                state: match &hosted.state {
                     GroupState::Stopped => "stopped",
                     GroupState::Failed(_) => "failed",
                     GroupState::Running => "running",
                     GroupState::Changing => "changing",
-                },
-                "why": match &hosted.state {
-                    GroupState::Failed(why) => Some(why),
+                }
+                .to_owned(),
+                why: match &hosted.state {
+                    GroupState::Failed(why) => Some(why.clone()),
                     _ => None,
                 },
-                "algorithm": hosted.protocol,
-                "leader": watch.and_then(|watch| watch.status().leader).map(|leader| leader.0),
-                "applied": watch.map(|watch| watch.counts().applied),
-                "holds_log": self.disk.with(|disk| disk.is_held_by(hosted.group)),
-            })
+                algorithm: hosted.protocol.clone(),
+                leader: watch
+                    .and_then(|watch| watch.status().leader)
+                    .map(|leader| leader.0),
+                applied: watch.map(|watch| watch.counts().applied),
+                holds_log: self.disk.with(|disk| disk.is_held_by(hosted.group)),
+            }
         });
         let (connected, certificate_expires) = self.node_context.endpoint.weak_status()();
-        let mut status = json!({
-            "node": self.node_context.node.0,
-            "boot": self.node_context.boot.0,
-            "disk": self.disk_id.to_string(),
-            "connected": connected.iter().map(|node| node.0).collect::<Vec<_>>(),
-            "certificate_expires_seconds": certificate_expires.as_secs(),
-            "disk_full": self.disk.with(SharedDisk::is_full),
-            "disk_syncs": syncs,
-            "disk_log_bytes": self.disk.with(SharedDisk::length).flatten(),
-            "groups": groups.collect::<Vec<_>>(),
-            "counts": counts,
-            "transport": self.node_context.endpoint.stats().all(),
-        });
-        let (endpoint, awaited) = (
-            &self.node_context.endpoint,
-            self.node_context.endpoint.bootstrap().awaited(),
-        );
-        for (name, value) in participation::status(endpoint.cluster_settings(), None, &awaited) {
-            status[name] = value;
-        }
-        status.to_string()
+        let endpoint = &self.node_context.endpoint;
+        let awaited = endpoint.bootstrap().awaited();
+        let participation = participation::status(endpoint.cluster_settings(), None, &awaited);
+        let status = NodeStatus {
+            node: self.node_context.node.0,
+            boot: Some(self.node_context.boot.0.into()),
+            disk: Some(self.disk_id.to_string()),
+            disk_full: self.disk.with(SharedDisk::is_full),
+            connected: connected.iter().map(|node| node.0).collect(),
+            certificate_expires_seconds: Some(certificate_expires.as_secs()),
+            counts: by_name(counts),
+            transport: by_name(endpoint.stats().all()),
+            settings: Some(participation.settings),
+            settings_differ: participation.differences,
+            bootstrap_awaits: participation.awaited,
+            replica: None,
+            host: Some(HostStatus {
+                groups: groups.collect(),
+                disk_syncs: syncs,
+                disk_log_bytes: self.disk.with(SharedDisk::length).flatten(),
+            }),
+        };
+        status.to_json()
     }
 }
