@@ -28,6 +28,7 @@
 //! ```
 
 mod join;
+mod rejoin;
 mod renewal;
 
 pub use join::JoinError;

@@ -10,7 +10,7 @@
 //! | start a node | [`ClusterDir::start`], which returns a [`node::ReplicaNode`] |
 //! | call the service | [`ClusterDir::client`], then [`Client::session_pool`], or `Client::typed` (feature `typed`) |
 //! | work only on the leader | [`node::ReplicaNode::while_leading`] |
-//! | add or remove a member | [`ClusterDir::join`], [`ClusterDir::operator`] |
+//! | add, move or remove a member; replace a disk | [`ClusterDir::join`], [`ClusterDir::rejoin`], [`membership`] |
 //! | back up and restore | [`backup`], [`recovery`] |
 //! | run many groups | [`ClusterDir::start_host`] |
 //! | commit across databases | [`ClusterDir::start_participant`], [`Client::transactions`] |
@@ -44,6 +44,7 @@ mod error;
 pub mod hostile;
 #[cfg(doctest)]
 mod manual;
+pub mod membership;
 mod naming;
 pub mod node;
 mod pki;

@@ -96,6 +96,11 @@ impl Client {
         }
     }
 
+    /// The group that this client addresses.
+    pub(crate) const fn group_id(&self) -> GroupId {
+        self.group
+    }
+
     /// The node to try first.
     pub(crate) fn preferred(&self) -> Option<NodeId> {
         self.directory().preferred(&self.leader)

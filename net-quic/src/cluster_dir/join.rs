@@ -1,15 +1,13 @@
 //! Adds a new member to a running group, in one call.
 
 use super::ClusterDir;
+use crate::membership::{Change, ChangeOptions};
 use crate::node::{self, Joins, LogProtocol, ReplicaNode, StartError};
 use crate::{
     AddressError, ClusterCa, HostAddress, NetError, Role, explain, host_of, member, naming,
 };
 use consensus_core::{
-    DiskId, NodeId, StateMachine,
-    contract::replicated_log::MemberChange,
-    runtime::{ManageError, Management as _, until_known},
-    storage::wal::FormatError,
+    DiskId, NodeId, StateMachine, runtime::ManageError, storage::wal::FormatError,
 };
 use std::{
     collections::BTreeMap,
@@ -39,7 +37,8 @@ pub enum JoinError {
     /// its votes. Nothing was created.
     #[error(
         "node {node} is an initial member and cannot join: start it with `ClusterDir::start`; if \
-         its disk is lost, remove it (`operator()?.remove`) and join under a node ID that the \
+         its disk is lost, call `ClusterDir::rejoin`, or \
+         remove it (`operator()?.remove`) and join under a node ID that the \
          cluster has never had"
     )]
     Founder {
@@ -166,8 +165,8 @@ impl ClusterDir {
     /// `operator.key`. If all initial members have been removed, also pass a member to
     /// [`with_contacts`](Self::with_contacts).
     ///
-    /// The cluster must never have had this node ID. If an initial member has lost its disk, remove
-    /// it (see [`operator`](Self::operator)) and let it join under a new ID.
+    /// The cluster must never have had this node ID. If a member has lost its disk, let it
+    /// [`rejoin`](Self::rejoin).
     ///
     /// Other nodes and clients dial `address`, so it cannot be `0.0.0.0`, `[::]` or port 0.
     ///
@@ -322,10 +321,15 @@ impl ClusterDir {
         let operator = self.operator()?;
         // The node itself may lead, while the group still advertises its old address.
         operator.set_address(node, address);
-        let context = address.to_string();
+        let host =
+            HostAddress::try_from(address).map_err(|source| JoinError::Address { node, source })?;
+        let (change, options) = (
+            Change::Move(node, host),
+            ChangeOptions::default().with_timeout(ATTEMPT),
+        );
         loop {
-            let change = MemberChange::SetContext(node, context.clone().into());
-            match operator.change_members(vec![change], ATTEMPT).await {
+            let moved = operator.ensure(&change, &options).await;
+            match moved.map_err(|error| error.response) {
                 Ok(_) => return Ok(()),
                 Err(source @ (ManageError::Impossible | ManageError::Refused(_)))
                     if !source.is_passing() =>
@@ -347,26 +351,14 @@ impl ClusterDir {
         let (group, node) = (self.operator()?, running.id());
         let failed = |source| JoinError::Manage { node, source };
         let member = member(node, running.disk(), running.address());
-        // `Impossible` means that an earlier call has already added it.
-        match until_known(timeout, |left| group.add_learner(member.clone(), left)).await {
-            Ok(_) | Err(ManageError::Impossible) => {}
-            Err(error) => return Err(failed(error)),
-        }
+        let options = ChangeOptions::default().with_timeout(timeout);
+        let added = group.ensure(&Change::Add(member), &options).await;
+        added.map_err(|error| failed(error.response))?;
         loop {
             let before = received(running);
-            match until_known(timeout, |left| group.promote(node, left)).await {
+            let promoted = group.ensure(&Change::Promote(node), &options).await;
+            match promoted.map_err(|error| error.response) {
                 Ok(_) => return Ok(()),
-                // Either an earlier call has promoted the node, or it cannot be promoted. The
-                // membership shows which, once it arrives here.
-                Err(error @ ManageError::Impossible) => {
-                    let votes = async {
-                        while !running.group().is_some_and(|group| group.is_voter(node)) {
-                            tokio::time::sleep(PAUSE).await;
-                        }
-                    };
-                    let votes = tokio::time::timeout(timeout, votes).await;
-                    return votes.map_err(|_| failed(error));
-                }
                 // A large state takes longer than one step, so continue while data arrives.
                 // `Unknown` means that the timeout expired during a request to the leader.
                 Err(ManageError::NotCaughtUp(_) | ManageError::Unknown)

@@ -151,6 +151,11 @@ fn failed(
     }
 }
 
+/// Checks that the file, if any, is intact.
+pub(super) fn verify(directory: &DataDirectory) -> Result<(), StartError> {
+    Record::read(directory).map(drop)
+}
+
 /// Records that the operator has named the disks of these nodes, if the directory awaits bootstrap.
 pub(super) fn note_named(
     directory: &DataDirectory,

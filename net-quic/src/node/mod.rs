@@ -53,6 +53,7 @@ mod membership;
 #[cfg(feature = "monitor")]
 mod monitor;
 mod old_copy;
+mod offline;
 mod participation;
 pub(crate) mod permanent;
 mod preference;
@@ -74,6 +75,7 @@ pub use founding::{check, name_disks};
 pub use host::{GroupState, Host, HostSettings, HostedGroup, ReplicaSettings};
 pub use joins::Joins;
 pub use old_copy::check_not_old_copy;
+pub use offline::{IntactDisk, OfflineDirectory};
 pub use participation::cluster_settings;
 pub use replica::{LogProtocol, ReplicaNode, start_replica};
 pub use settings::Settings;

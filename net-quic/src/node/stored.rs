@@ -11,6 +11,7 @@ use consensus_core::{
     log::Run,
     runtime::{NodeError, Runnable},
     storage::{
+        Recovered,
         founding::Founding,
         snapshots::{Backup, SnapshotError},
         wal::{self, Inspection, RealFileSystem},
@@ -120,11 +121,22 @@ fn history<A: Runnable>(
     initial_members: &Members,
     options: &A::Options,
 ) -> Result<Option<History>, StartError> {
-    // Invalid options and a damaged log are reported by their own checks.
-    let Ok(config) = A::config(options, initial_members, log.node) else {
+    // A damaged log is reported by its own check.
+    let Ok(records) = wal::read_group(&RealFileSystem, &log.dir, group, Lsn::ZERO) else {
         return Ok(None);
     };
-    let Ok(records) = wal::read_group(&RealFileSystem, &log.dir, group, Lsn::ZERO) else {
+    replay::<A>(log, records, initial_members, options)
+}
+
+/// Like [`history`], for records that have been read.
+pub(super) fn replay<A: Runnable>(
+    log: &Inspection,
+    records: Vec<Recovered>,
+    initial_members: &Members,
+    options: &A::Options,
+) -> Result<Option<History>, StartError> {
+    // Invalid options are reported by their own check.
+    let Ok(config) = A::config(options, initial_members, log.node) else {
         return Ok(None);
     };
     let records = records.into_iter().map(|record| {

@@ -26,6 +26,7 @@ mod old_copies;
 mod old_reads;
 mod own_authority;
 mod pem;
+mod procedures;
 mod restart;
 mod rotation;
 mod session_limit;

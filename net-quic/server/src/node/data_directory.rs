@@ -4,7 +4,6 @@ use super::{
     config::{Config, Disk, Joins},
     format::keeps_data,
     rejoin::joins,
-    renewal::{archive_names, lock, resolve_symlinks},
 };
 use crate::exit_status::{one_line, refusal, refused};
 use consensus_core::{
@@ -14,7 +13,7 @@ use consensus_core::{
         wal::{self, RealFileSystem},
     },
 };
-use net_quic::node;
+use net_quic::node::{self, OfflineDirectory};
 use std::path::{Path, PathBuf};
 
 /// The phrases with which WAL and startup errors recommend `--rejoin`.
@@ -67,7 +66,8 @@ pub(super) fn name_disks(
     if let Some(problem) = other_disk(config, disk, can_rejoin) {
         return Err(refusal(problem));
     }
-    if let Some(_lock) = lock(&config.data).map_err(refused)? {
+    let directory = OfflineDirectory::resolve(&config.data).map_err(refused)?;
+    if let Some(_lock) = directory.lock().map_err(refused)? {
         let named = node::name_disks(&config.data, &disks);
         named.map_err(|error| refusal(advice(one_line(&error.into()), can_rejoin)))?;
     }
@@ -149,9 +149,8 @@ pub(super) fn lost_disk(file: &Path, config: &Config, lost: DiskId, can_rejoin: 
 
 /// The remedies for the missing disk `lost`.
 fn remedy(config: &Config, lost: DiskId, can_rejoin: bool) -> String {
-    let data = resolve_symlinks(&config.data).unwrap_or_else(|_| config.data.clone());
     let is_lost = |directory: &PathBuf| wal::whose(directory).is_ok_and(|(_, disk)| disk == lost);
-    let directory = moved_aside(&data).find(is_lost);
+    let directory = moved_aside(&config.data).find(is_lost);
     let directory = directory.map_or_else(
         || "the old data directory".to_owned(),
         |directory| directory.display().to_string(),
@@ -174,7 +173,8 @@ pub(super) fn newest_copy(algorithm: &str) -> String {
 
 /// The directories to which `--rejoin` has renamed `data`, oldest first.
 pub(super) fn moved_aside(data: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    archive_names(data).take_while(|directory| directory.exists())
+    let directory = OfflineDirectory::resolve(data).into_iter();
+    directory.flat_map(|directory| directory.archives())
 }
 
 /// Removes the advice to rejoin from an error if the group cannot readmit nodes.

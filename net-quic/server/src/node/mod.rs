@@ -27,7 +27,8 @@ pub use protocol_options::{apply_options, uses_lease};
 pub use rejoin::Rejoin;
 pub use reload::Reloader;
 pub use renewal::renew;
-pub use serve::meet;
+pub use replicas::Replicas;
+pub use serve::{meet, start};
 pub(crate) use stored::{read_number, write_number};
 
 use crate::{
@@ -128,11 +129,12 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
 }
 
 /// Has the cluster readmit the node, unless the settings in its file differ from the cluster's.
-async fn readmit<R: Registry>(rejoin: Rejoin) -> anyhow::Result<Config> {
+async fn readmit<R: Registry>(mut rejoin: Rejoin) -> anyhow::Result<Config> {
     // Readmission reports why there is no client.
     if let Ok(client) = rejoin.client().await {
         cluster_settings::check_all::<R>(&rejoin.file, &rejoin.config, &client).await?;
     }
+    visit::<R>(&rejoin.config.clone(), &mut rejoin);
     let progress = count_groups("members", rejoin.groups.len());
     rejoin.readmit(&progress).await
 }

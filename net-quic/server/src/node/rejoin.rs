@@ -1,45 +1,32 @@
-//! `node --rejoin`: brings a node whose disk is lost or damaged back with an empty disk.
-//!
-//! The order is essential: the group removes the node, then adds it as a learner with its new disk
-//! ID, and only then does the node start. The node has lost its promises, so if it started earlier,
-//! a stale leader could count its responses toward a quorum.
-//!
-//! The old data directory is not touched until other nodes report a leader, because readmission
-//! needs one.
+//! `node --rejoin`: runs a [`DiskReplacement`] for the node of a configuration file, and updates
+//! that file.
 
 use super::{
     blocking,
     config::{self, Config, Disk, Joins, Peer},
     data_directory::moved_aside,
-    renewal::{lock, move_aside, renew_at, resolve_symlinks},
+    format::keeps_data,
 };
 use crate::{
     exit_status::{one_line, refusal, refused},
-    operate::every_group::{
-        Change, Progress, ensure_in_each, ensure_with_progress, in_each, known_address,
-        other_voters,
-    },
+    operate::every_group::{Change, Progress, describe, in_each},
 };
 use anyhow::Context as _;
-use consensus_core::{DiskId, GroupId, NodeId};
-use net_quic::{Client, HostAddress, Limits};
+use consensus_core::{DiskId, GroupId, NodeId, runtime::Runnable};
+use consensus_node_core::placement::PlacedVisitor;
+use net_quic::{
+    Client, HostAddress, Limits,
+    membership::{ChangeOptions, DiskReplacement, ReplaceError},
+    node::{IntactDisk, OfflineDirectory},
+};
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     time::Duration,
 };
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::time::sleep;
 
-/// Timeout for finding the leaders of the node's groups, allowing for an election.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a status request.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for removing the node from a group and adding it again.
-const READMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for one promotion attempt. Attempts are repeated until one succeeds.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts, some of which fail immediately.
@@ -58,6 +45,8 @@ pub struct Rejoin {
     pub operator: PathBuf,
     /// The groups of which the node is a member.
     pub groups: Vec<GroupId>,
+    /// The result of [`verify`](Self::verify).
+    intact: Option<IntactDisk>,
 }
 
 impl Rejoin {
@@ -69,6 +58,19 @@ impl Rejoin {
             groups: config.group_ids().collect(),
             config,
             operator: operator.to_owned(),
+            intact: None,
+        }
+    }
+
+    /// Reads the data directory, so that [`readmit`](Self::readmit) keeps it if it is intact and
+    /// the groups have admitted it. Blocks on the disk.
+    pub fn verify<A: Runnable>(&mut self, options: &A::Options) {
+        // `readmit` reports a directory that is not mounted or is in use.
+        if let Ok(directory) = OfflineDirectory::resolve(&self.config.data)
+            && let Ok(_lock) = directory.lock()
+            && super::read_number(directory.path()).is_ok()
+        {
+            self.intact = directory.verify::<A>(&self.groups, options).ok().flatten();
         }
     }
 
@@ -87,12 +89,27 @@ impl Rejoin {
         let listed = listed.transpose().map_err(wrong)?;
         let client = self.client().await.map_err(refused)?;
         let data = self.on_disk(Self::check_files).await.map_err(refused)?;
-        let led = find_leaders(&client, node, groups, LEADER_TIMEOUT);
-        led.await.map_err(refused)?;
+        let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
+        options.progress = progress;
+        let replacement = DiskReplacement::prepare(&client, node, &options)
+            .await
+            .map_err(refused)?;
+        if self
+            .intact
+            .as_ref()
+            .is_some_and(|intact| replacement.is_admitted(intact))
+        {
+            tracing::warn!(
+                "{} is intact and admitted, so `--rejoin` keeps it; to replace it anyway, stop the \
+                 node and move the directory away",
+                data.path().display()
+            );
+            return Ok(self.config.clone());
+        }
         let address = match listed {
             Some(address) => address,
             None => {
-                let known = known_address(&client, groups, node).await;
+                let known = replacement.address();
                 let known = self.on_disk(|this| remembered(&this.file, known)).await;
                 address_of_added(&self.config, known).map_err(wrong)?
             }
@@ -100,35 +117,36 @@ impl Rejoin {
         // The only initial member of a group lists no peers, and needs some to join.
         let mut unlisted = match self.config.lists_others() {
             true => Vec::new(),
-            false => peers(other_voters(&client, groups, node).await).map_err(wrong)?,
+            false => peers(Vec::from_iter(replacement.other_voters())).map_err(wrong)?,
         };
-        let readmitted = async {
-            let data = data.clone();
-            let replaced = self.on_disk(move |this| {
-                let mut config = this.config.clone();
-                config.peers.extend_from_slice(&unlisted);
-                let disk = replace(&this.file, &mut config, &data, &mut unlisted)?;
-                anyhow::Ok((config, disk, unlisted))
-            });
-            let (mut config, disk, unlisted) = replaced.await?;
-            let change = Change::Readmit(net_quic::member_at(node, disk, &address));
-            let index = match &groups[..] {
-                [_] => in_each(&client, groups, &change, READMIT_TIMEOUT).await,
-                _ => {
-                    ensure_with_progress(&client, groups, &change, READMIT_TIMEOUT, progress).await
-                }
-            };
-            let index = index.context("the group did not readmit this node")?;
-            (config.disk, config.joins) = (Some(Disk(disk)), config.readmitted(index));
-            anyhow::Ok((config, disk, unlisted))
+        let readmitted = if keeps_data(&self.config) {
+            let readmitted = replacement.readmit(&data, &address).await;
+            readmitted.map(|readmitted| (readmitted.disk, readmitted.index))
+        } else {
+            // A node in memory draws its disk ID when it starts.
+            let change = Change::Readmit(net_quic::member_at(node, DiskId::default(), &address));
+            let changed = client
+                .ensure(&change, &options)
+                .await
+                .map_err(ReplaceError::from);
+            changed.map(|changed| (DiskId::default(), changed.index))
         };
-        let (config, disk, mut unlisted) = match readmitted.await {
+        let (disk, index) = match readmitted {
             Ok(readmitted) => readmitted,
             Err(error) => {
-                let message = self.on_disk(move |_| unfinished(&error, &data));
+                let error = match error {
+                    ReplaceError::Change(error) => describe(&client, groups, error)
+                        .await
+                        .context("the group did not readmit this node"),
+                    error => error.into(),
+                };
+                let message = self.on_disk(move |_| unfinished(&error, data.path()));
                 return Err(refusal(message.await));
             }
         };
+        let mut config = self.config.clone();
+        config.peers.extend_from_slice(&unlisted);
+        (config.disk, config.joins) = (Some(Disk(disk)), config.readmitted(index));
         // Warn only now: readmission has set this address, overriding any concurrent move.
         warn_of_move(&config, &address);
         let values = [
@@ -152,7 +170,7 @@ impl Rejoin {
         let client = self.client().await?;
         let change = Change::Promote(NodeId(self.config.node));
         loop {
-            match ensure_in_each(&client, &self.groups, &change, PROMOTE_TIMEOUT).await {
+            match in_each(&client, &self.groups, &change, PROMOTE_TIMEOUT).await {
                 Ok(index) => {
                     let unneeded = self.on_disk(|this| unneeded(&this.config.data)).await;
                     tracing::warn!(%index, "this node votes again{unneeded}");
@@ -193,7 +211,7 @@ impl Rejoin {
 
     /// Checks that the file can be edited and that the node is stopped. Later the old directory is
     /// gone, and the group expects the new disk. Returns the data directory without symlinks.
-    fn check_files(&self) -> anyhow::Result<PathBuf> {
+    fn check_files(&self) -> anyhow::Result<OfflineDirectory> {
         let other = Peer {
             node: 0,
             address: String::new(),
@@ -205,10 +223,8 @@ impl Rejoin {
         };
         config::rewrite(&self.file, &["joins", "disk"], others)
             .with_context(|| format!("cannot write {}", self.file.display()))?;
-        let data = resolve_symlinks(&self.config.data)?;
-        if data.exists() {
-            drop(lock(&data)?);
-        }
+        let data = OfflineDirectory::resolve(&self.config.data)?;
+        drop(data.lock()?);
         Ok(data)
     }
 
@@ -218,6 +234,12 @@ impl Rejoin {
     ) -> T {
         let this = self.clone();
         blocking(move || work(&this)).await
+    }
+}
+
+impl PlacedVisitor for Rejoin {
+    fn visit<A: Runnable>(&mut self, options: A::Options) {
+        self.verify::<A>(&options);
     }
 }
 
@@ -283,74 +305,6 @@ fn warn_of_move(config: &Config, known: &HostAddress) {
     }
 }
 
-/// Replaces the data directory with a newly formatted one.
-fn replace(
-    file: &Path,
-    config: &mut Config,
-    data: &Path,
-    unlisted: &mut Vec<Peer>,
-) -> anyhow::Result<DiskId> {
-    if config.groups > 1 {
-        // The groups readmit the node one by one. If that were interrupted, starting as an initial
-        // member would let the empty disk vote in the remaining groups. So write `joins = "new"`
-        // before the empty disk exists.
-        move_aside(data)?;
-        config.joins = Joins::New;
-        write(file, &[("joins", joins(config.joins))], unlisted)?;
-    }
-    let disk = renew_at(config, data.to_owned())?;
-    if config.groups > 1 {
-        write(file, &[("disk", format!("\"{disk}\""))], unlisted)?;
-    }
-    Ok(disk)
-}
-
-/// Waits until, for every group, another node reports a leader and the membership.
-async fn find_leaders(
-    client: &Client,
-    node: NodeId,
-    groups: &[GroupId],
-    within: Duration,
-) -> anyhow::Result<()> {
-    let until = Instant::now() + within;
-    let name = |group: &GroupId| match groups {
-        [_] => "the group".to_owned(),
-        _ => format!("group {}", group.0),
-    };
-    for group in groups {
-        while !has_leader(&client.group(*group), node).await {
-            anyhow::ensure!(
-                Instant::now() < until,
-                "no other node shows a leader of {}, so node {node} cannot be readmitted: start \
-                 the other nodes first. The data directory is unchanged",
-                name(group)
-            );
-            sleep(PAUSE).await;
-        }
-    }
-    Ok(())
-}
-
-/// Queries all other nodes concurrently, because some may be down.
-async fn has_leader(group: &Client, node: NodeId) -> bool {
-    let mut asked = JoinSet::new();
-    for other in group.nodes().filter(|other| *other != node) {
-        let group = group.clone();
-        asked.spawn(async move {
-            let text = group.inspect(other, STATUS_TIMEOUT).await.ok()?;
-            let status: serde_json::Value = serde_json::from_str(&text).ok()?;
-            let leader = status["leader"].as_u64()?;
-            Some(leader != u64::from(node.0) && !status["members"].is_null())
-        });
-    }
-    while let Some(response) = asked.join_next().await {
-        if matches!(response, Ok(Some(true))) {
-            return true;
-        }
-    }
-    false
-}
-
 /// The error for a failed readmission. Gives the data directory's new name if it has been renamed.
 fn unfinished(error: &anyhow::Error, data: &Path) -> String {
     let error = one_line(error);
@@ -407,8 +361,7 @@ pub(super) fn joins(joins: Joins) -> String {
 
 /// Lists the old data directories, which the operator can delete once the node votes again.
 fn unneeded(data: &Path) -> String {
-    let data = resolve_symlinks(data).unwrap_or_else(|_| data.to_owned());
-    let directories = moved_aside(&data).map(|directory| directory.display().to_string());
+    let directories = moved_aside(data).map(|directory| directory.display().to_string());
     let directories: Vec<_> = directories.collect();
     match directories.is_empty() {
         true => String::new(),
@@ -434,10 +387,11 @@ fn listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
 mod tests {
     use super::{super::renewal::renew, *};
     use crate::{exit_status::DONE, node::renewal::tests::TestDir};
-    use consensus_core::kv::store::KeyValue;
-    use consensus_node_core::registry::Shipped;
-    use net_quic::processes::free_addresses;
+    use consensus_core::{kv::store::KeyValue, storage::wal};
+    use consensus_node_core::{compiled, registry::Shipped};
+    use net_quic::{node::ReplicaSettings, processes::free_addresses};
     use raft::Raft;
+    use tokio::sync::Notify;
 
     #[test]
     fn the_error_lists_the_values_that_could_not_be_written() {
@@ -490,18 +444,39 @@ mod tests {
 
     /// Otherwise a normal start would let the empty disk vote in the groups that have not
     /// readmitted the node.
-    #[test]
-    fn an_interrupted_rejoin_of_several_groups_leaves_no_initial_member() {
-        let (directory, _, _) = TestDir::new("cut-off", &free_addresses(3));
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_interrupted_rejoin_of_several_groups_leaves_no_initial_member() {
+        let (directory, cluster, _) = TestDir::new("cut-off", &free_addresses(3));
         let file = directory.0.join("node-1.toml");
         let text = fs::read_to_string(&file).expect("it is there");
         fs::write(&file, format!("groups = 2\n{text}")).expect("the test directory is writable");
         let mut config = Config::read(&file).expect("it is good");
-        let data = resolve_symlinks(&config.data).expect("it is there");
-        // Stop before any group has been contacted.
-        let disk = replace(&file, &mut config, &data, &mut Vec::new());
-        let disk = disk.expect("nothing is in its way");
-        let config = Config::read(&file).expect("it is good");
+        let mut replicas = Vec::new();
+        for node in [2, 3].map(NodeId) {
+            let settings = cluster.host_settings(node).expect("it has a certificate");
+            let host = cluster.start_host(settings).await.expect("it starts");
+            for group in config.group_ids() {
+                let settings = ReplicaSettings::<Raft>::new(group, config.founders());
+                replicas.push(
+                    compiled::start_replica(&host, settings)
+                        .await
+                        .expect("it starts"),
+                );
+            }
+        }
+        // Stop as soon as the first group is contacted.
+        let (rejoin, contacted) = (
+            Rejoin::new(&file, config.clone(), &directory.0),
+            Notify::new(),
+        );
+        let progress = |_| contacted.notify_one();
+        tokio::select! {
+            biased;
+            () = contacted.notified() => {}
+            result = rejoin.readmit(&progress) => panic!("{result:?}"),
+        }
+        crate::node::data_directory::recall_joins(&mut config);
+        let (_, disk) = wal::whose(&config.data).expect("it is formatted");
         assert_eq!((config.joins, config.disk), (Joins::New, Some(Disk(disk))));
         let checked = crate::node::check::run::<Shipped>(&file);
         assert_eq!(checked.expect("it can be read"), DONE);
@@ -512,7 +487,7 @@ mod tests {
         let (directory, _, config) = TestDir::new("unfinished", &free_addresses(1));
         let error = anyhow::anyhow!("no answer");
         assert_eq!(unfinished(&error, &config.data), "no answer");
-        let data = resolve_symlinks(&config.data).expect("it is there");
+        let data = config.data.clone();
         // The second attempt moves nothing.
         for _ in 0..2 {
             renew(&config).expect("nothing is in its way");
@@ -565,8 +540,8 @@ mod tests {
         let _two = start.await.expect("it starts");
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let client = rejoin.client().await.expect("its certificate is there");
-        let groups = [GroupId::default()];
-        let found = find_leaders(&client, NodeId(1), &groups, Duration::ZERO).await;
+        let options = ChangeOptions::default().with_timeout(Duration::ZERO);
+        let found = DiskReplacement::prepare(&client, NodeId(1), &options).await;
         let error = found.expect_err("node 3 does not run").to_string();
         assert!(error.contains("no other node shows a leader"), "{error}");
     }

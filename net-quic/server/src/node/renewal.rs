@@ -1,150 +1,30 @@
 //! Renames a node's data directory, and formats a new one in its place.
 
 use super::config::Config;
-use anyhow::Context as _;
-use consensus_core::{
-    DiskId,
-    storage::wal::{FileSystem as _, LOST_AND_FOUND, OpenError, RealFileSystem},
-};
-use std::{
-    fs, io,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-};
-
-/// A longer chain of symlinks is assumed to be a loop.
-const LINKS_MAX: usize = 40;
+use consensus_core::DiskId;
+use net_quic::node::OfflineDirectory;
 
 /// Renames the data directory and formats a new one in its place.
 ///
 /// # Errors
 /// If a node has the directory open, or it cannot be renamed or created.
 pub fn renew(config: &Config) -> anyhow::Result<DiskId> {
-    renew_at(config, resolve_symlinks(&config.data)?)
-}
-
-/// Like [`renew`], for a path whose symlinks are already resolved.
-pub(super) fn renew_at(config: &Config, data: PathBuf) -> anyhow::Result<DiskId> {
+    let directory = OfflineDirectory::resolve(&config.data)?;
+    directory.archive()?;
     let config = Config {
-        data,
+        data: directory.path().to_owned(),
         ..config.clone()
     };
-    move_aside(&config.data)?;
     let cluster = config.identity.load()?.name().cluster;
     super::format(&config, cluster)
-}
-
-/// Follows symlinks from `data` to the disk that the operator chose. Replacing the link itself
-/// would put the new directory on a different disk.
-pub(super) fn resolve_symlinks(data: &Path) -> anyhow::Result<PathBuf> {
-    // Drop any trailing slash, or the suffix for the rename would name a subdirectory.
-    let mut directory: PathBuf = data.components().collect();
-    for _ in 0..LINKS_MAX {
-        let Ok(target) = fs::read_link(&directory) else {
-            break;
-        };
-        directory.pop();
-        directory = directory.join(target).components().collect();
-        // The disk may not be mounted, and a later mount would hide a directory created here.
-        anyhow::ensure!(
-            directory.symlink_metadata().is_ok(),
-            "{} links to {}, which does not exist: mount its disk and create the directory there, \
-             or set `data` to another directory",
-            data.display(),
-            directory.display()
-        );
-    }
-    Ok(directory)
-}
-
-/// The names to which `data` may be renamed, in order.
-pub(super) fn archive_names(data: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let data = data.as_os_str().to_owned();
-    (1..).map(move |number| {
-        let mut name = data.clone();
-        name.push(format!(".damaged-{number}"));
-        PathBuf::from(name)
-    })
-}
-
-/// Renames the data directory, so that no data is lost.
-pub(super) fn move_aside(data: &Path) -> anyhow::Result<()> {
-    if holds_only(data, &[]).unwrap_or_default() {
-        // The directory is empty. It may be the mount point of a new disk, which cannot be renamed.
-        return Ok(());
-    }
-    let mut names = archive_names(data);
-    let free = names.find(|directory| !directory.exists());
-    let aside = free.context("no unused name for the old data directory")?;
-    if data.exists() {
-        let _lock = lock(data)?;
-        if holds_only(data, &BLANK)? {
-            // An earlier attempt formatted it and then got no response from the group.
-            for name in BLANK {
-                match fs::remove_file(data.join(name)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(error.into());
-                    }
-                    _ => {}
-                }
-            }
-            return Ok(());
-        }
-        fs::rename(data, &aside).with_context(|| {
-            let data = data.display();
-            format!(
-                "cannot rename {data}; set `data` to a subdirectory of it, or to another directory"
-            )
-        })?;
-        // A directory from an earlier release may be world-readable, and holds application data.
-        fs::set_permissions(&aside, fs::Permissions::from_mode(0o700))
-            .with_context(|| format!("cannot restrict access to {}", aside.display()))?;
-        // The rename becomes durable when formatting syncs the common parent directory.
-    }
-    Ok(())
-}
-
-/// The files in a directory that was formatted but never used.
-const BLANK: [&str; 3] = ["identity", "identity.new", "lock"];
-
-/// Whether a directory holds only these files, ignoring `lost+found`.
-fn holds_only(data: &Path, files: &[&str]) -> io::Result<bool> {
-    for entry in fs::read_dir(data)? {
-        let name = entry?.file_name();
-        if name != LOST_AND_FOUND && !files.iter().any(|file| name == *file) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Locks the data directory, so that it is not changed under a running node. `None` if the disk
-/// does not grant locks.
-pub(super) fn lock(data: &Path) -> anyhow::Result<Option<Box<dyn Send>>> {
-    let file = data.join("lock");
-    // Lock the directory too, because the lock file may have been deleted while the node runs. Some
-    // file systems cannot lock directories.
-    let directory = RealFileSystem.lock_dir(data).unwrap_or(Some(Box::new(())));
-    match RealFileSystem.lock(&file) {
-        Ok(Some(lock)) if directory.is_some() => Ok(Some(Box::new((lock, directory)))),
-        Ok(_) => {
-            let dir = data.to_owned();
-            Err(OpenError::Locked { dir }.into())
-        }
-        // The file belongs to another user, whose node may be running.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Err(error).with_context(|| format!("cannot lock {}", file.display()))
-        }
-        // The disk is failing, so no node can start on it either.
-        Err(_) => Ok(None),
-    }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use net_quic::{ClusterDir, processes::free_addresses};
-    use std::{fmt::Write as _, net::SocketAddr};
+    use consensus_core::storage::wal::{FileSystem as _, OpenError, RealFileSystem};
+    use net_quic::{ClusterDir, membership::ReplaceError, processes::free_addresses};
+    use std::{fmt::Write as _, fs, net::SocketAddr, path::PathBuf};
 
     /// A new cluster's directory with the configuration of its first node. Removed on drop.
     pub(in crate::node) struct TestDir(
@@ -248,7 +128,7 @@ pub(super) mod tests {
         let error = renew(&config).expect_err("a node runs");
         assert!(matches!(
             error.downcast_ref(),
-            Some(OpenError::Locked { .. })
+            Some(ReplaceError::Log(OpenError::Locked { .. }))
         ));
         assert!(data.join("identity").exists());
     }

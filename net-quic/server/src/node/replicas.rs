@@ -21,7 +21,7 @@ use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, task::Poll};
 const CONCURRENT_STARTS: usize = 16;
 
 /// All replicas of a node; at least one.
-pub(super) struct Replicas<A: Runnable> {
+pub struct Replicas<A: Runnable> {
     all: Vec<(GroupId, RunningNode<A>)>,
     /// None for a node with one group.
     host: Option<Host>,
@@ -87,7 +87,7 @@ impl<A: Runnable> Replicas<A> {
     }
 
     /// The first replica. Node-wide state, such as connections, can be changed through any replica.
-    pub(super) fn first(&self) -> &RunningNode<A> {
+    pub fn first(&self) -> &RunningNode<A> {
         &self.all[0].1
     }
 
@@ -114,7 +114,7 @@ impl<A: Runnable> Replicas<A> {
     ///
     /// # Errors
     /// The failure that stopped it.
-    pub(super) async fn wait(&mut self) -> Result<(), NodeError> {
+    pub async fn wait(&mut self) -> Result<(), NodeError> {
         let waits = self.all.iter_mut().map(|(_, replica)| replica.wait());
         let mut waits: Vec<_> = waits.map(Box::pin).collect();
         let stopped = poll_fn(|context| {
@@ -130,7 +130,7 @@ impl<A: Runnable> Replicas<A> {
     ///
     /// # Errors
     /// Any failure before or during the shutdown.
-    pub(super) async fn shutdown(self) -> Result<(), NodeError> {
+    pub async fn shutdown(self) -> Result<(), NodeError> {
         if let Some(host) = self.host {
             host.shutdown().await;
             for (_, mut replica) in self.all {

@@ -26,6 +26,7 @@ use net_quic::{Identity, LinkControl, LinkError, node::Settings};
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
     time::Duration,
 };
 use tokio::time::{MissedTickBehavior, interval};
@@ -84,25 +85,7 @@ async fn serve<R: Registry, A: Runnable>(
     if let Some(disk) = &disk {
         settings.files = disk.clone();
     }
-    let who = wal::Identity {
-        cluster: settings.cluster,
-        node: settings.node,
-    };
-    name_disks(&flags.config, &config, who, A::READMITS)?;
-    let started = Replicas::start(&config, settings).await;
-    let mut node = started.map_err(|error| refusal(advice(one_line(&error), A::READMITS)))?;
-    if let Some(cut) = &node.first().report().torn {
-        tracing::warn!(
-            ?cut,
-            "truncated a torn tail that a crash left in the log; it held nothing acknowledged"
-        );
-    }
-    if config.supervisor.is_some() {
-        let addresses = meet(&config, node.first().address()).await?;
-        node.first().set_addresses(addresses);
-    } else {
-        node.first().set_hosts(config.hosts());
-    }
+    let mut node = start_replicas(&flags.config, &config, settings).await?;
     if let Some(operator) = &flags.rejoin {
         let rejoin = Rejoin::new(&flags.config, config.clone(), operator);
         tokio::spawn(async move {
@@ -110,14 +93,6 @@ async fn serve<R: Registry, A: Runnable>(
                 tracing::error!("cannot promote this node: {error:#}");
             }
         });
-    }
-    limit_log_memory(&node.all(), &config);
-    schedule_checksums(&node.all(), &config);
-    if config.commit_delay.is_some() {
-        delay_commits(&node.all(), &config);
-    }
-    if !config.preferred_leaders.is_empty() {
-        prefer_leaders(&node.all(), &config);
     }
     if let Some(address) = config.monitor {
         node.monitor(address).await.map_err(refused)?;
@@ -153,6 +128,59 @@ async fn serve<R: Registry, A: Runnable>(
     }
     node.shutdown().await.context("shutting down")?;
     Ok(DONE)
+}
+
+/// Starts the node of the configuration `file` as the command does, but without its checks of the
+/// machine, signals and monitor. For the whole-node simulator.
+///
+/// # Errors
+/// A refusal if the node cannot start.
+pub async fn start<A: Runnable>(
+    file: &Path,
+    options: A::Options,
+    link: Option<LinkControl>,
+) -> anyhow::Result<Replicas<A>> {
+    let mut config = Config::read(file)?;
+    super::data_directory::recall_joins(&mut config);
+    let mut settings = settings::<A>(&config, config.identity.load()?)?;
+    (settings.protocol, settings.link) = (options, link);
+    start_replicas(file, &config, settings).await
+}
+
+/// Starts the replicas, and applies the settings that can also be reloaded.
+async fn start_replicas<A: Runnable>(
+    file: &Path,
+    config: &Config,
+    settings: Settings<A>,
+) -> anyhow::Result<Replicas<A>> {
+    let who = wal::Identity {
+        cluster: settings.cluster,
+        node: settings.node,
+    };
+    name_disks(file, config, who, A::READMITS)?;
+    let started = Replicas::start(config, settings).await;
+    let node = started.map_err(|error| refusal(advice(one_line(&error), A::READMITS)))?;
+    if let Some(cut) = &node.first().report().torn {
+        tracing::warn!(
+            ?cut,
+            "truncated a torn tail that a crash left in the log; it held nothing acknowledged"
+        );
+    }
+    if config.supervisor.is_some() {
+        let addresses = meet(config, node.first().address()).await?;
+        node.first().set_addresses(addresses);
+    } else {
+        node.first().set_hosts(config.hosts());
+    }
+    limit_log_memory(&node.all(), config);
+    schedule_checksums(&node.all(), config);
+    if config.commit_delay.is_some() {
+        delay_commits(&node.all(), config);
+    }
+    if !config.preferred_leaders.is_empty() {
+        prefer_leaders(&node.all(), config);
+    }
+    Ok(node)
 }
 
 /// Reports this node's address to the parent, and returns the addresses of all nodes.

@@ -1,7 +1,7 @@
 //! `consensus-node inspect`: shows every node of a running cluster.
 
 use super::{
-    membership::{Membership, StatusResult, ask, ask_all, left_out},
+    membership::{StatusResult, ask, ask_all, newest, typed},
     reach,
 };
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 };
 use comfy_table::{Table, presets};
 use consensus_core::{GroupId, NodeId};
-use net_quic::{Client, HostAddress};
+use net_quic::{Client, HostAddress, membership::Membership};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
@@ -163,19 +163,14 @@ impl Members {
 async fn members(client: &Client, found: &BTreeMap<NodeId, StatusResult>) -> Members {
     let mut groups = BTreeMap::<GroupId, Hosts>::new();
     for (node, seen) in found {
-        let seen = seen
-            .as_ref()
-            .ok()
-            .and_then(|seen| seen["groups"].as_array());
-        for group in seen.into_iter().flatten() {
-            let id = group["group"]
-                .as_u64()
-                .and_then(|id| u32::try_from(id).ok());
-            let Some(id) = id.map(GroupId) else { continue };
-            let hosts = groups.entry(id).or_default();
-            let leader = group["leader"].as_u64().and_then(|id| id.try_into().ok());
+        let host = seen.as_ref().ok().and_then(|status| typed(status)?.host);
+        for group in host.into_iter().flat_map(|host| host.groups) {
+            let (hosts, leader) = (
+                groups.entry(GroupId(group.group)).or_default(),
+                group.leader,
+            );
             hosts.leader = hosts.leader.or(leader.map(NodeId));
-            if group["state"] == "running" {
+            if group.state == "running" {
                 hosts.others.push(*node);
                 if leader.is_none() {
                     hosts.leaderless.push(*node);
@@ -185,7 +180,7 @@ async fn members(client: &Client, found: &BTreeMap<NodeId, StatusResult>) -> Mem
     }
     let mut memberships = vec![];
     let is_whole = if groups.is_empty() {
-        memberships.extend(Membership::newest(found.values().flatten()));
+        memberships.extend(newest(found.values().flatten()));
         !memberships.is_empty()
     } else {
         // There may be thousands of groups, so query them concurrently.
@@ -218,11 +213,15 @@ impl Hosts {
     /// The membership, and whether it is known to be current, which only the leader's is.
     async fn members(&self, group: &Client) -> (Option<Membership>, bool) {
         if let Some(leader) = self.leader
-            && let Some(mut seen) = Membership::newest(&ask(group, leader).await)
+            && let Some(mut seen) = newest(&ask(group, leader).await)
         {
             for node in &self.leaderless {
                 let status = ask(group, *node).await;
-                seen.left_out.extend(status.iter().filter_map(left_out));
+                let is_left_out = status
+                    .iter()
+                    .filter_map(typed)
+                    .any(|status| status.is_left_out());
+                seen.left_out.extend(is_left_out.then_some(*node));
             }
             return (Some(seen), true);
         }
@@ -230,7 +229,7 @@ impl Hosts {
         for node in &self.others {
             seen.extend(ask(group, *node).await);
         }
-        (Membership::newest(&seen), false)
+        (newest(&seen), false)
     }
 }
 
@@ -309,10 +308,10 @@ mod tests {
     use serde_json::json;
 
     fn members(learners: &Value) -> Membership {
-        let status = json!({ "members": {
+        let status = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 9, "voters": [{ "node": 1 }, { "node": 2 }], "learners": learners,
         } });
-        Membership::newest([&status]).expect("it has members")
+        newest([&status]).expect("it has members")
     }
 
     /// This happens after `members --add` without `--promote`, and after an interrupted `--rejoin`:
@@ -346,10 +345,10 @@ mod tests {
         assert_eq!(Members::of(vec![], false).votes(NodeId(4)), None);
 
         // `--rejoin` was interrupted before the second group, which still lists the lost disk.
-        let first = json!({ "members": {
+        let first = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
-        let first = Membership::newest([&first]).expect("it has members");
+        let first = newest([&first]).expect("it has members");
         let mut second = members(&without);
         second.left_out.extend([NodeId(2)]);
         let rejoins = Members::of(vec![first, second], true);

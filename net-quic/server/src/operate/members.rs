@@ -1,7 +1,7 @@
 //! `consensus-node members`: changes the membership or the leader of a running group.
 
 use super::{
-    every_group::{Change, answer, ensure_with_progress, known_address, lead},
+    every_group::{Change, answer, ensure, lead},
     membership::{ask, ask_all},
     newcomer, reach,
 };
@@ -12,7 +12,7 @@ use crate::{
     progress::{Activity, count_groups},
 };
 use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
-use net_quic::{CallError, Client};
+use net_quic::{CallError, Client, membership::ChangeOptions};
 use serde_json::Value;
 use std::{convert::Infallible, time::Duration};
 
@@ -98,7 +98,9 @@ pub(super) async fn change_groups(
     within: Duration,
 ) -> anyhow::Result<Index> {
     let progress = count_groups("members", groups.len());
-    ensure_with_progress(client, groups, change, within, &progress).await
+    let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
+    (options.timeout, options.progress) = (within, &progress);
+    ensure(client, change, &options).await
 }
 
 /// Rejects operations that a service's own program must perform.
@@ -188,7 +190,7 @@ async fn readdress(
     // The log has no address for an initial member. An added node may be listed in the file too,
     // once all initial members have been replaced.
     let is_listed = config.listed().contains_key(node);
-    if is_listed && known_address(client, groups, *node).await.is_none() {
+    if is_listed && !has_logged_address(client, groups, *node).await? {
         return Err(refusal(format!(
             "node {node} is an initial member: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
         )));
@@ -217,6 +219,18 @@ async fn readdress(
     }
     let change = Change::Move(*node, to.clone());
     change_groups(client, groups, &change, CHANGE_TIMEOUT).await
+}
+
+async fn has_logged_address(
+    client: &Client,
+    groups: &[GroupId],
+    node: NodeId,
+) -> anyhow::Result<bool> {
+    let memberships = newcomer::members_of_each(client, groups).await?;
+    let mut listings = memberships
+        .iter()
+        .filter_map(|group| group.members.get(&node));
+    Ok(listings.any(|listing| listing.address.is_some()))
 }
 
 /// Whether a process responded but failed to authenticate as the node.

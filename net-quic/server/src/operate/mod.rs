@@ -22,6 +22,7 @@ pub(crate) use inspect::inspect;
 pub(crate) use kv::kv;
 pub(crate) use layout::found;
 pub(crate) use members::members;
+pub use newcomer::add as add_member;
 pub(crate) use reach::run;
 pub(crate) use recover::recover;
 pub(crate) use transactions::transactions;

@@ -4,7 +4,6 @@ use super::{
     every_group::{Change, answer, withdraw},
     layout,
     members::change_groups,
-    membership::{MemberInfo, Membership, Survey},
 };
 use crate::{
     certs::Files,
@@ -14,7 +13,11 @@ use crate::{
 };
 use anyhow::Context as _;
 use consensus_core::{Boot, DiskId, GroupId, Index, NodeId, runtime::ManageError, storage::wal};
-use net_quic::{Client, ClusterCa, HostAddress, Role, member_at, node};
+use net_quic::{
+    Client, ClusterCa, HostAddress, Role, member_at,
+    membership::{MemberInfo, Membership},
+    node,
+};
 use std::{
     fmt::Write as _,
     fs, io,
@@ -28,7 +31,7 @@ use std::{
 ///
 /// # Errors
 /// A refusal if a group does not accept the node.
-pub(super) async fn add(
+pub async fn add(
     client: &Client,
     groups: &[GroupId],
     config_file: &Path,
@@ -128,20 +131,12 @@ pub(super) async fn members_of_each(
     client: &Client,
     groups: &[GroupId],
 ) -> anyhow::Result<Vec<Membership>> {
-    let (mut survey, mut members) = (Survey::default(), Vec::new());
-    for group in groups {
-        let seen = match groups.len() {
-            1 => survey.members(client, *group).await,
-            _ => survey.once_started(client, *group).await,
-        };
-        members.push(seen.ok_or_else(|| {
-            refusal(format!(
-                "no node shows the members of group {}: is the cluster up, and does it run raft or multipaxos?",
-                group.0
-            ))
-        })?);
-    }
-    Ok(members)
+    client.memberships(groups).await.map_err(|group| {
+        refusal(format!(
+            "no node shows the members of group {}: is the cluster up, and does it run raft or multipaxos?",
+            group.0
+        ))
+    })
 }
 
 /// The members whose address is `host`. For an initial member the configuration file takes
@@ -182,7 +177,7 @@ impl Newcomer {
     /// different disk.
     fn disk(&self, known: &MemberInfo) -> Option<DiskId> {
         let disk = Config::read(&self.config).ok()?.disk?.0;
-        (known.disk == Some(disk.to_string())).then_some(disk)
+        (known.disk == Some(disk)).then_some(disk)
     }
 
     /// The disk ID of a node created by an earlier command with the same [`attempt`], interrupted
@@ -326,7 +321,7 @@ fn configuration(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::membership::newest, *};
     use net_quic::ClusterDir;
     use serde_json::json;
     use std::os::unix::fs::symlink;
@@ -381,8 +376,8 @@ mod tests {
         let authority = ClusterCa::load(&directory).expect("it was made");
         let [host, other] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
         let members = |index: u64| {
-            let status = json!({ "members": { "index": index, "voters": [{ "node": 1 }] } });
-            [Membership::newest([&status]).expect("it has members")]
+            let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": index, "voters": [{ "node": 1 }] } });
+            [newest([&status]).expect("it has members")]
         };
         let first = attempt(&host, &members(7));
         let newcomer = Newcomer::new(NodeId(4), &directory);
@@ -402,12 +397,12 @@ mod tests {
     fn addresses_of_initial_members_come_from_the_file_and_others_from_the_log() {
         let config = config();
         // Node 2 was removed. Node 3 has rejoined and then moved. Node 4 was added.
-        let status = json!({ "members": { "index": 9, "voters": [
+        let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": 9, "voters": [
             { "node": 1, "disk": null, "address": null },
             { "node": 3, "disk": "07", "address": "10.0.0.3:1" },
             { "node": 4, "disk": "08", "address": "10.0.0.4:1" },
         ] } });
-        let members = [Membership::newest([&status]).expect("it has members")];
+        let members = [newest([&status]).expect("it has members")];
         let at = |host: &str| {
             let host = host.parse().expect("it can be reached");
             let mut found = reached_at(&host, &config, &members);

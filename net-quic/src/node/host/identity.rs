@@ -44,7 +44,7 @@ use std::{
 use tokio::sync::watch;
 
 /// The identity of a replica on `disk` whose predecessors wrote records up to `removed`.
-pub(super) const fn identity(disk: DiskId, removed: Lsn) -> DiskId {
+pub(in crate::node) const fn identity(disk: DiskId, removed: Lsn) -> DiskId {
     DiskId(disk.0 ^ removed.0 as u128)
 }
 

@@ -7,8 +7,7 @@ use super::{
     violation,
 };
 use consensus_core::{GroupId, Violation, kv};
-use consensus_node::operate::every_group::Change;
-use net_quic::member;
+use net_quic::{member, membership::Change};
 use std::time::Duration;
 use tokio::{
     sync::oneshot,
@@ -63,10 +62,7 @@ pub(super) async fn replace_a_replica(
     };
     let new = member(node, disk, cluster.config(node).address);
     operator
-        .change_in(&[group], "add", Change::Add(new))
-        .await?;
-    operator
-        .change_in(&[group], "promote", Change::Promote(node))
+        .change_in(&[group], "add", Change::AddVoter(new))
         .await?;
     cluster.count_procedure("replace a replica");
     Ok(())

@@ -16,14 +16,12 @@ use consensus_core::{
     Contract, GroupId, NodeId, Violation,
     fault::{BadCertificate, Fault, FaultKind, Part, Target},
     platform,
-    runtime::{ManageError, Management},
+    runtime::Management,
 };
-use consensus_node::{
-    node::{Rejoin, config::Config},
-    operate::every_group::{self, Change},
-};
+use consensus_node::node::{Rejoin, config::Config};
 use net_quic::{
     Client, ClusterCa, HostAddress, Role, member,
+    membership::{Change, ChangeOptions},
     node::{self, Joins},
 };
 use std::{fmt::Display, fs, rc::Rc, time::Duration};
@@ -194,18 +192,10 @@ impl<'a> Operator<'a> {
         name: &str,
         change: Change,
     ) -> Result<(), Violation> {
-        let command = async |client| {
-            match every_group::ensure_in_each(&client, groups, &change, COMMAND).await {
-                // An interrupted attempt has already removed the node.
-                Err(error)
-                    if matches!(change, Change::Remove(_))
-                        && every_group::answer(&error) == Some(ManageError::Impossible) =>
-                {
-                    Ok(())
-                }
-                changed => changed.map(drop),
-            }
-        };
+        let options = ChangeOptions::default()
+            .with_groups(groups.iter().copied())
+            .with_timeout(COMMAND);
+        let command = async |client: Client| client.ensure(&change, &options).await.map(drop);
         self.persist(name, command).await
     }
 
@@ -307,8 +297,7 @@ impl<'a> Operator<'a> {
             },
         );
         let new = member(node, disk, address);
-        self.change("add", Change::Add(new)).await?;
-        self.change("promote", Change::Promote(node)).await?;
+        self.change("add", Change::AddVoter(new)).await?;
         cluster.count_procedure("add");
         Ok(())
     }

@@ -1,0 +1,83 @@
+//! Brings a member back after the loss of its disk, in one call.
+
+use super::ClusterDir;
+use crate::{
+    HostAddress, explain,
+    membership::{Change, ChangeOptions, DiskReplacement, ReplaceError},
+    node::{OfflineDirectory, StartError},
+    transport::snapshots::blocking,
+};
+use consensus_core::{NodeId, runtime::Runnable};
+
+impl ClusterDir {
+    /// Replaces the lost or damaged disk of the stopped member `node`, awaits `start`, and returns
+    /// its result once the node votes again. Needs the operator's files and a quorum of other nodes.
+    ///
+    /// `start` starts the node as usual, now and later, whether it has one group, is a host or has
+    /// shards. `protocol` are the options with which it does so. For a host, `options` must list all
+    /// of its groups. Their timeout must allow the node to catch up.
+    ///
+    /// The old directory is [renamed](OfflineDirectory::archive). If it is intact and the groups
+    /// have admitted it, it is kept instead. To replace such a directory, move it away first.
+    ///
+    /// ```no_run
+    /// # use consensus_core::{NodeId, kv::store::KeyValue};
+    /// # use net_quic::membership::{ChangeOptions, ReplaceError};
+    /// # use raft::Raft;
+    /// # async fn run(cluster: net_quic::ClusterDir) -> Result<(), ReplaceError> {
+    /// let (id, options) = (NodeId(3), ChangeOptions::default());
+    /// let start = cluster.start::<Raft, _>(id, KeyValue::default());
+    /// let node = cluster.rejoin::<Raft, _>(id, &Default::default(), &options, start).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ReplaceError`]. A node that has started is dropped. Repeating the call resumes, and keeps
+    /// the data that the node has received.
+    pub async fn rejoin<A: Runnable<Options: Send>, T>(
+        &self,
+        node: NodeId,
+        protocol: &A::Options,
+        options: &ChangeOptions<'_>,
+        start: impl Future<Output = Result<T, StartError>>,
+    ) -> Result<T, ReplaceError> {
+        let operator = self.operator()?;
+        let replacement = DiskReplacement::prepare(&operator, node, options).await?;
+        let (data, groups, protocol) = (
+            self.data(node),
+            options.groups_of(&operator),
+            protocol.clone(),
+        );
+        let examined = blocking(move || {
+            let directory = OfflineDirectory::resolve(&data)?;
+            let _lock = directory.lock()?;
+            let intact = directory
+                .verify::<A>(&groups, &protocol)
+                .unwrap_or_else(|error| {
+                    tracing::warn!("replacing the data directory: {}", explain(&error));
+                    None
+                });
+            Ok::<_, ReplaceError>((directory, intact))
+        });
+        let (directory, intact) = examined.await?;
+        if !intact.is_some_and(|intact| replacement.is_admitted(&intact)) {
+            let configured = self
+                .contacts
+                .get(&node)
+                .or(self.addresses.get(&node))
+                .copied();
+            let dialable = |address| HostAddress::try_from(address).ok();
+            let address = configured
+                .and_then(dialable)
+                .or_else(|| replacement.address());
+            let address = address.or_else(|| dialable(self.joined_at(node)?));
+            replacement
+                .readmit(&directory, &address.ok_or(ReplaceError::NoAddress(node))?)
+                .await?;
+        }
+        let started = start.await?;
+        operator.ensure(&Change::Promote(node), options).await?;
+        Ok(started)
+    }
+}

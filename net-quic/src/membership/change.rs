@@ -1,0 +1,420 @@
+//! Makes one membership change in several groups, resumably.
+
+use super::survey::{Membership, Survey};
+use crate::{Client, HostAddress};
+use consensus_core::{
+    GroupId, Index, NodeId,
+    contract::replicated_log::{Member, MemberChange},
+    runtime::{ManageError, Management as _, until_known},
+};
+use std::{fmt, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// Pause before retrying a change that was rejected temporarily.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The state that one node should have in its groups.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Change {
+    /// The node is a member. A new one becomes a learner, and need not be running yet.
+    Add(Member),
+    /// The running node is a voter: `Add`, followed by `Promote`.
+    AddVoter(Member),
+    /// Like `Add`, but first removes a member that has the same node ID and another disk.
+    Readmit(Member),
+    /// The member is a voter. Waits until it has caught up.
+    Promote(NodeId),
+    /// The node is not a member.
+    Remove(NodeId),
+    /// The member has this address.
+    Move(NodeId, HostAddress),
+}
+
+/// Where and how a procedure runs.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct ChangeOptions<'a> {
+    /// The groups to change, in this order. Default: none, which stands for the
+    /// [client's group](Client::group). That includes all shards.
+    pub groups: Vec<GroupId>,
+    /// The timeout of one step in one group. Default: 30 seconds.
+    pub timeout: Duration,
+    /// Called before each group with the number of groups that are done.
+    pub progress: &'a (dyn Fn(usize) + Sync),
+}
+
+impl Default for ChangeOptions<'_> {
+    fn default() -> Self {
+        Self {
+            groups: Vec::new(),
+            timeout: Duration::from_secs(30),
+            progress: &|_| {},
+        }
+    }
+}
+
+impl ChangeOptions<'_> {
+    /// Sets [`groups`](Self::groups).
+    #[must_use]
+    pub fn with_groups(mut self, groups: impl IntoIterator<Item = GroupId>) -> Self {
+        self.groups = groups.into_iter().collect();
+        self
+    }
+
+    /// Sets [`timeout`](Self::timeout).
+    #[must_use]
+    pub const fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    pub(crate) fn groups_of(&self, client: &Client) -> Vec<GroupId> {
+        match self.groups.is_empty() {
+            true => vec![client.group_id()],
+            false => self.groups.clone(),
+        }
+    }
+}
+
+impl fmt::Debug for ChangeOptions<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ChangeOptions")
+            .field("groups", &self.groups)
+            .field("timeout", &self.timeout)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A change that all groups reflect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Changed {
+    /// The index of a membership of the last group that reflects the change.
+    pub index: Index,
+    /// False if no group had to be changed. For a removal, the node ID may then be mistyped.
+    pub is_new: bool,
+}
+
+/// Why a membership rules out a change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The node has to be added first.
+    #[error("node {0} is not a member")]
+    NotAMember(NodeId),
+    /// A member with another disk has the node ID.
+    #[error("another member already has the ID {0}")]
+    IdInUse(NodeId),
+    /// A group needs a voter.
+    #[error("only node {0} votes")]
+    OnlyVoter(NodeId),
+    /// The node runs on a new disk, while the group still lists the lost one.
+    #[error("node {0} has lost its disk, and does not vote before the group has readmitted it")]
+    NotReadmitted(NodeId),
+}
+
+/// A group has not made a change. Earlier groups have, and repeating the call resumes here.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("group {}: {}", group.0, obstacle.map_or(response.to_string(), |obstacle| obstacle.to_string()))]
+#[non_exhaustive]
+pub struct ChangeError {
+    /// The group.
+    pub group: GroupId,
+    /// Its response. A change that the membership already reflects is not an error.
+    pub response: ManageError,
+    /// The reason for [`ManageError::Impossible`], if the membership shows one.
+    pub obstacle: Option<Obstacle>,
+}
+
+impl Client {
+    /// Makes `change` in each group that does not reflect it yet, and retries if a response is lost.
+    /// Requires an operator certificate.
+    ///
+    /// # Errors
+    /// For the first group that is not known to reflect the change.
+    pub async fn ensure(
+        &self,
+        change: &Change,
+        options: &ChangeOptions<'_>,
+    ) -> Result<Changed, ChangeError> {
+        let changed = change.ensure_in_each(self, options).await?;
+        let Change::AddVoter(member) = change else {
+            return Ok(changed);
+        };
+        // Only now, so that all groups catch up concurrently.
+        let mut promoted = Change::Promote(member.node)
+            .ensure_in_each(self, options)
+            .await?;
+        promoted.is_new |= changed.is_new;
+        Ok(promoted)
+    }
+}
+
+impl Change {
+    async fn ensure_in_each(
+        &self,
+        client: &Client,
+        options: &ChangeOptions<'_>,
+    ) -> Result<Changed, ChangeError> {
+        let mut survey = match self {
+            Self::Readmit(member) => Survey::without(member.node),
+            _ => Survey::default(),
+        };
+        let (mut index, mut is_new) = (Index::ZERO, false);
+        for (done, group) in options.groups_of(client).into_iter().enumerate() {
+            (options.progress)(done);
+            let changed = self
+                .ensure_in(client, group, options.timeout, &mut survey)
+                .await?;
+            (index, is_new) = (changed.index, is_new || changed.is_new);
+        }
+        Ok(Changed { index, is_new })
+    }
+
+    async fn ensure_in(
+        &self,
+        client: &Client,
+        group: GroupId,
+        timeout: Duration,
+        survey: &mut Survey,
+    ) -> Result<Changed, ChangeError> {
+        let changed = |index, is_new| Ok(Changed { index, is_new });
+        let failed = |response, obstacle| {
+            Err(ChangeError {
+                group,
+                response,
+                obstacle,
+            })
+        };
+        // The leader would repeat a readmission, and so demote a voter.
+        if matches!(self, Self::Readmit(_))
+            && let Some(seen) = survey.members(client, group).await
+            && seen.is_settled
+            && self.is_made(&seen)
+        {
+            return changed(seen.index, false);
+        }
+        let (addressed, mut attempts) = (client.group(group), 0);
+        // A node that was never a member looks the same as one that was just removed.
+        let mut is_known_node = !matches!(self, Self::Remove(_));
+        let attempt = |left| {
+            attempts += 1;
+            is_known_node |= client.nodes().any(|node| *self == Self::Remove(node));
+            self.make(&addressed, left)
+        };
+        match until_known(timeout, attempt).await {
+            Ok(index) => return changed(index, true),
+            Err(ManageError::Impossible) => {}
+            Err(response) => return failed(response, None),
+        }
+        // The change is either already made or really impossible. Only the membership tells which.
+        let Some(seen) = survey.members(client, group).await else {
+            return failed(ManageError::Unknown, None);
+        };
+        if self.is_made(&seen) && !self.is_void(&seen) {
+            return changed(seen.index, attempts > 1 && is_known_node);
+        }
+        if self.is_unfinished_removal(&seen) {
+            let members = || async { Survey::default().members(client, group).await };
+            return match self.await_removal(timeout, members).await {
+                Ok(index) => changed(index, true),
+                Err(response) => failed(response, None),
+            };
+        }
+        match self.obstacle(&seen) {
+            // An earlier attempt may have succeeded, and the nodes that responded may lag.
+            None if attempts > 1 => failed(ManageError::Unknown, None),
+            obstacle => failed(ManageError::Impossible, obstacle),
+        }
+    }
+
+    async fn make(&self, group: &Client, within: Duration) -> Result<Index, ManageError> {
+        match self {
+            Self::Add(member) | Self::AddVoter(member) => {
+                group.add_learner(member.clone(), within).await
+            }
+            Self::Readmit(member) => group.readmit(member.clone(), within).await,
+            Self::Promote(node) => group.promote(*node, within).await,
+            Self::Remove(node) => group.remove(*node, within).await,
+            Self::Move(node, to) => readdress(group, *node, to, within).await,
+        }
+    }
+
+    /// Whether the leader has called this removal impossible although the membership still lists
+    /// the node. An earlier attempt has then removed the node, but the group still needs its disk,
+    /// or the nodes that responded are stale.
+    fn is_unfinished_removal(&self, group: &Membership) -> bool {
+        matches!(self, Self::Remove(_)) && !self.is_made(group) && self.obstacle(group).is_none()
+    }
+
+    /// Polls `members` until they no longer show an unfinished removal. Returns the index of that
+    /// membership.
+    async fn await_removal<F: Future<Output = Option<Membership>>>(
+        &self,
+        within: Duration,
+        members: impl Fn() -> F,
+    ) -> Result<Index, ManageError> {
+        let began = Instant::now();
+        while began.elapsed() < within {
+            sleep(PAUSE).await;
+            if let Some(seen) = members().await.filter(|seen| self.is_made(seen)) {
+                return Ok(seen.index);
+            }
+        }
+        Err(ManageError::Unknown)
+    }
+
+    /// Whether the membership already reflects this change.
+    fn is_made(&self, group: &Membership) -> bool {
+        match self {
+            Self::Add(member) | Self::AddVoter(member) | Self::Readmit(member) => {
+                let known = group.members.get(&member.node);
+                known.is_some_and(|known| known.disk == Some(member.disk))
+            }
+            Self::Promote(node) => group.members.get(node).is_some_and(|known| known.votes),
+            Self::Remove(node) => !group.members.contains_key(node),
+            Self::Move(node, to) => {
+                let known = group.members.get(node);
+                known.is_some_and(|known| known.address.as_ref() == Some(to))
+            }
+        }
+    }
+
+    /// Whether this promotes a node that has lost its disk and has not been readmitted yet.
+    fn is_void(&self, group: &Membership) -> bool {
+        matches!(self, Self::Promote(node) if group.left_out.contains(node))
+    }
+
+    /// Why this change is impossible for this membership. `None` if the membership shows no reason.
+    fn obstacle(&self, group: &Membership) -> Option<Obstacle> {
+        let (node, is_new) = match self {
+            Self::Add(member) | Self::AddVoter(member) => (member.node, true),
+            Self::Readmit(member) => (member.node, false),
+            Self::Promote(node) | Self::Remove(node) | Self::Move(node, _) => (*node, false),
+        };
+        let voters = group.members.values().filter(|known| known.votes).count();
+        match group.members.get(&node) {
+            Some(_) if self.is_void(group) => Some(Obstacle::NotReadmitted(node)),
+            Some(_) if is_new => Some(Obstacle::IdInUse(node)),
+            None if !is_new => Some(Obstacle::NotAMember(node)),
+            Some(known) if known.votes && voters == 1 => Some(Obstacle::OnlyVoter(node)),
+            _ => None,
+        }
+    }
+}
+
+/// Writes a member's address to the group's log. Retries while another change is in progress.
+async fn readdress(
+    group: &Client,
+    node: NodeId,
+    to: &HostAddress,
+    within: Duration,
+) -> Result<Index, ManageError> {
+    let until = crate::transport::deadline::within(within);
+    loop {
+        let changes = vec![MemberChange::SetContext(node, to.to_string().into())];
+        let left = until.saturating_duration_since(Instant::now());
+        match group.change_members(changes, left).await {
+            Err(error) if error.is_passing() && Instant::now() + PAUSE < until => {
+                sleep(PAUSE).await;
+            }
+            ended => return ended,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::survey::tests::parse, *};
+    use consensus_core::DiskId;
+    use serde_json::json;
+    use std::net::SocketAddr;
+
+    fn newest<const N: usize>(statuses: [&serde_json::Value; N]) -> Option<Membership> {
+        Membership::newest(&statuses.map(|status| parse(status.clone())))
+    }
+
+    #[test]
+    fn an_impossible_change_counts_as_made_only_if_the_membership_shows_it() {
+        let member = |node, disk| Member {
+            node: NodeId(node),
+            disk: DiskId(disk),
+            context: bytes::Bytes::new(),
+        };
+        let named = |node: u16, disk| {
+            let address = format!("127.0.0.1:{}", 4700 + node);
+            json!({ "node": node, "disk": DiskId(disk).to_string(), "address": address })
+        };
+        let older = json!({ "members": { "index": 3, "voters": [named(4, 4)] } });
+        let newer = json!({ "members": {
+            "index": 9, "voters": [named(1, 1)], "outgoing": [], "learners": [named(2, 2)],
+        } });
+        let seen = newest([&older, &newer, &json!({})]).expect("two have members");
+        assert_eq!(seen.index, Index(9));
+        let is_made = |change: Change| change.is_made(&seen);
+        assert!(is_made(Change::Promote(NodeId(1))) && !is_made(Change::Promote(NodeId(2))));
+        assert!(is_made(Change::Remove(NodeId(4))) && !is_made(Change::Remove(NodeId(1))));
+        assert!(is_made(Change::Add(member(2, 2))));
+        // Another operator has used the same ID for a different node.
+        assert!(!is_made(Change::Add(member(2, 7))));
+        let at = |port: u16| HostAddress::try_from(SocketAddr::from(([127, 0, 0, 1], port)));
+        let move_to = |port| Change::Move(NodeId(1), at(port).expect("it can be reached"));
+        assert!(is_made(move_to(4701)) && !is_made(move_to(4702)));
+        // The group still lists the lost disk.
+        assert!(!is_made(Change::Readmit(member(1, 7))));
+        assert!(newest([&json!({})]).is_none(), "not known is not empty");
+    }
+
+    /// Regression: a repeated removal failed as impossible, and left the node in the later groups.
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_removal_waits_until_the_leader_no_longer_needs_the_node() {
+        let status = |node: u16, outgoing: &[u16]| {
+            let outgoing: Vec<_> = outgoing
+                .iter()
+                .map(|node| json!({ "node": node }))
+                .collect();
+            json!({ "node": node, "leader": 2, "members": {
+                "index": 9, "voters": [{ "node": 2 }, { "node": 3 }], "outgoing": outgoing,
+            } })
+        };
+        let seen = |outgoing| newest([&status(2, outgoing), &status(3, &[])]);
+        let (removal, second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
+        assert!(removal.is_unfinished_removal(&seen(&[1]).expect("it has members")));
+        let settles_at = Instant::now() + 3 * second / 2;
+        let members = || async {
+            seen(if Instant::now() < settles_at {
+                &[1]
+            } else {
+                &[]
+            })
+        };
+        let unknown = Err(ManageError::Unknown);
+        assert_eq!(removal.await_removal(second, members).await, unknown);
+        assert_eq!(removal.await_removal(second, members).await, Ok(Index(9)));
+    }
+
+    /// All of these fail as `Impossible`.
+    #[test]
+    fn the_reason_for_an_impossible_change_is_named() {
+        let status = json!({ "members": {
+            "index": 9, "voters": [{ "node": 1 }], "outgoing": [], "learners": [{ "node": 2 }],
+        } });
+        let seen = newest([&status]).expect("it has members");
+        let diagnosis = |change: Change| change.obstacle(&seen).unwrap().to_string();
+        assert_eq!(
+            diagnosis(Change::Promote(NodeId(5))),
+            "node 5 is not a member"
+        );
+        assert_eq!(diagnosis(Change::Remove(NodeId(1))), "only node 1 votes");
+        // A `--rejoin` that was interrupted before it reached this group.
+        let others =
+            json!({ "index": 0, "voters": [{ "node": 2 }], "outgoing": [], "learners": [] });
+        let blank = json!({ "node": 1, "leader": null, "members": others });
+        let lost = newest([&status, &blank]).expect("it has members");
+        assert_eq!(
+            Change::Promote(NodeId(1)).obstacle(&lost),
+            Some(Obstacle::NotReadmitted(NodeId(1)))
+        );
+    }
+}

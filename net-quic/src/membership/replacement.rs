@@ -1,0 +1,219 @@
+//! Replaces the lost or damaged disk of a member.
+
+use super::{Change, ChangeError, ChangeOptions, Membership, survey::Survey};
+use crate::{
+    Client, HostAddress, NetError, member_at,
+    node::{self, IntactDisk, OfflineDirectory, StartError},
+    transport::{deadline, snapshots::blocking},
+};
+use consensus_core::{
+    DiskId, GroupId, Index, NodeId,
+    platform::NodeBug,
+    storage::wal::{FormatError, OpenError},
+};
+use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// Pause between two searches for a leader.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Why a disk was not replaced. Repeat the procedure to resume it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplaceError {
+    /// Readmission needs a leader. Nothing was changed.
+    #[error(
+        "no other node shows a leader of {}, so node {node} cannot be readmitted: start the other \
+         nodes first. The data directory is unchanged",
+        group.map_or("the group".to_owned(), |group| format!("group {}", group.0))
+    )]
+    NoLeader {
+        /// The node whose disk is replaced.
+        node: NodeId,
+        /// The group, if there are several.
+        group: Option<GroupId>,
+    },
+    /// Neither the caller nor the groups know where to reach the node. Nothing was changed.
+    #[error(
+        "node {0} has no address that other nodes can dial: pass one to `ClusterDir::with_contacts`"
+    )]
+    NoAddress(NodeId),
+    /// The data directory is a dangling symlink. Nothing was changed.
+    #[error(
+        "{} links to {}, which does not exist: mount its disk and create the directory there, or \
+         choose another data directory",
+        link.display(),
+        target.display()
+    )]
+    NotMounted {
+        /// The data directory.
+        link: PathBuf,
+        /// The symlink's target.
+        target: PathBuf,
+    },
+    /// The old directory cannot be renamed, perhaps because it is a mount point.
+    #[error("cannot rename {}; keep the data in a subdirectory of it, or in another directory", dir.display())]
+    Rename {
+        /// The data directory.
+        dir: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// Another I/O operation failed.
+    #[error("cannot {operation} {}", path.display())]
+    Io {
+        /// The operation, as a verb.
+        operation: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The node is still running.
+    #[error(transparent)]
+    Log(#[from] OpenError),
+    /// The new directory cannot be formatted.
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    /// The new directory cannot be written, or the node does not start on it.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The operator's certificate cannot be used.
+    #[error(transparent)]
+    Net(#[from] NetError),
+    /// A group has not readmitted or promoted the node.
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+}
+
+/// The replacement of a stopped member's disk. [`ClusterDir::rejoin`](crate::ClusterDir::rejoin)
+/// takes all of its steps:
+///
+/// 1. [`prepare`](Self::prepare) waits until all groups have a leader.
+/// 2. [`readmit`](Self::readmit) replaces the directory, unless it [is admitted](Self::is_admitted).
+/// 3. The node starts with its usual settings.
+/// 4. [`Change::Promote`] lets it vote.
+#[derive(Debug)]
+pub struct DiskReplacement<'a> {
+    operator: &'a Client,
+    options: &'a ChangeOptions<'a>,
+    node: NodeId,
+    memberships: BTreeMap<GroupId, Membership>,
+}
+
+/// A new disk that all groups have added as a learner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Readmitted {
+    /// The disk's ID.
+    pub disk: DiskId,
+    /// The index of a membership of the last group that lists the disk.
+    pub index: Index,
+}
+
+impl<'a> DiskReplacement<'a> {
+    /// Waits until, for every group, other nodes report a leader and the membership. Changes
+    /// nothing.
+    ///
+    /// # Errors
+    /// [`ReplaceError::NoLeader`].
+    pub async fn prepare(
+        operator: &'a Client,
+        node: NodeId,
+        options: &'a ChangeOptions<'a>,
+    ) -> Result<Self, ReplaceError> {
+        let (groups, until) = (
+            options.groups_of(operator),
+            deadline::within(options.timeout),
+        );
+        let (mut survey, mut memberships) = (Survey::without(node), BTreeMap::new());
+        let has_leader = |seen: &Membership| seen.leaders.iter().any(|leader| *leader != node);
+        for &group in &groups {
+            let membership = loop {
+                if let Some(membership) = survey.members(operator, group).await.filter(has_leader) {
+                    break membership;
+                }
+                if Instant::now() >= until {
+                    let group = (groups.len() > 1).then_some(group);
+                    return Err(ReplaceError::NoLeader { node, group });
+                }
+                sleep(PAUSE).await;
+                // Nodes that were down may have started.
+                survey = Survey::without(node);
+            };
+            memberships.insert(group, membership);
+        }
+        Ok(Self {
+            operator,
+            options,
+            node,
+            memberships,
+        })
+    }
+
+    /// The node's address according to its groups. They have none for an initial member, nor after
+    /// a readmission was interrupted between the removal and the addition.
+    #[must_use]
+    pub fn address(&self) -> Option<HostAddress> {
+        let mut groups = self.memberships.values();
+        groups.find_map(|group| group.members.get(&self.node)?.address.clone())
+    }
+
+    /// The other voters whose addresses are in the groups' logs.
+    #[must_use]
+    pub fn other_voters(&self) -> BTreeMap<NodeId, HostAddress> {
+        let members = self.memberships.values().flat_map(|group| &group.members);
+        let voters = members.filter(|(node, info)| **node != self.node && info.votes);
+        voters
+            .filter_map(|(node, info)| Some((*node, info.address.clone()?)))
+            .collect()
+    }
+
+    /// Whether the node is a member of all groups with this very disk, which must then be kept.
+    #[must_use]
+    pub fn is_admitted(&self, intact: &IntactDisk) -> bool {
+        let lists_replica = |(group, membership): (&GroupId, &Membership)| {
+            let listing = membership
+                .members
+                .get(&self.node)
+                .zip(intact.replicas.get(group));
+            listing.is_some_and(|(member, replica)| member.has_disk(*replica))
+        };
+        (intact.owner.cluster, intact.owner.node) == (self.operator.cluster(), self.node)
+            && self.memberships.iter().all(lists_replica)
+            && !NodeBug::RepeatedWipe.is_planted()
+    }
+
+    /// [Archives](OfflineDirectory::archive) the directory and formats a new one. Every group then
+    /// removes the node, and adds it as a learner with the new disk at `address`.
+    ///
+    /// # Errors
+    /// If the directory cannot be replaced, or a group does not make the change.
+    pub async fn readmit(
+        &self,
+        directory: &OfflineDirectory,
+        address: &HostAddress,
+    ) -> Result<Readmitted, ReplaceError> {
+        let (cluster, node, directory) = (self.operator.cluster(), self.node, directory.clone());
+        let others = |(group, membership): (&GroupId, &Membership)| {
+            let voters = membership
+                .members
+                .iter()
+                .filter(|(other, info)| **other != node && info.votes);
+            (*group, voters.map(|(other, _)| *other).collect())
+        };
+        let groups = self.memberships.iter().map(others).collect();
+        let formatted = blocking(move || {
+            directory.archive()?;
+            let disk = node::init(directory.path(), cluster, node)?;
+            // Before any group changes: if this call is interrupted and the node is started, it
+            // must not act as an initial member in the remaining groups.
+            directory.mark_replacement(groups)?;
+            Ok::<_, ReplaceError>(disk)
+        });
+        let disk = formatted.await?;
+        let change = Change::Readmit(member_at(node, disk, address));
+        let index = self.operator.ensure(&change, self.options).await?.index;
+        Ok(Readmitted { disk, index })
+    }
+}

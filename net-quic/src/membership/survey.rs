@@ -1,0 +1,321 @@
+//! A group's membership, as its nodes report it to an operator.
+
+use crate::{
+    CallError, Client, HostAddress,
+    status::{MemberStatus, NodeStatus},
+};
+use consensus_core::{DiskId, GroupId, Index, NodeId};
+use futures_util::future::join_all;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+type StatusResult = Result<NodeStatus, CallError>;
+
+/// A member as listed in the group's log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct MemberInfo {
+    /// False for a learner.
+    pub votes: bool,
+    /// Its disk ID. The log has none for an initial member.
+    pub disk: Option<DiskId>,
+    /// Its address. The log has none for an initial member that has not moved.
+    pub address: Option<HostAddress>,
+    /// The disks that the reporting nodes have recorded for a member without a `disk`.
+    recorded_disks: BTreeSet<DiskId>,
+}
+
+impl MemberInfo {
+    /// Whether the member is known to run on `disk`.
+    pub(super) fn has_disk(&self, disk: DiskId) -> bool {
+        match self.disk {
+            Some(listed) => listed == disk,
+            None => self.recorded_disks.iter().eq([&disk]),
+        }
+    }
+}
+
+/// The members of a group, according to the nodes that were asked. Those nodes may lag.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Membership {
+    /// The index of the log entry that lists the members.
+    pub index: Index,
+    /// All members.
+    pub members: BTreeMap<NodeId, MemberInfo>,
+    /// Nodes that run but are [left out](NodeStatus::is_left_out).
+    pub left_out: BTreeSet<NodeId>,
+    pub(super) is_settled: bool,
+    /// The leaders that the nodes know.
+    pub(super) leaders: BTreeSet<NodeId>,
+}
+
+impl Membership {
+    /// The newest membership in the statuses of one group's replicas. `None` if no status has one,
+    /// as for protocols with a fixed membership.
+    #[must_use]
+    pub fn newest(statuses: &[NodeStatus]) -> Option<Self> {
+        // A left-out replica starts with the initial members minus itself, so prefer other replicas
+        // at the same index. Among those, only the leader knows which voters are still outgoing.
+        let ranked = statuses.iter().filter_map(|status| {
+            let (members, leads) = (
+                status.members()?,
+                status.leader() == Some(NodeId(status.node)),
+            );
+            Some(((members.index, !status.is_left_out(), leads), members))
+        });
+        let (_, newest) = ranked.max_by_key(|(rank, _)| *rank)?;
+        let info = |member: &MemberStatus, votes| {
+            let reports = statuses.iter().filter_map(NodeStatus::members);
+            let reports =
+                reports.filter_map(|members| members.all().find(|other| other.node == member.node));
+            let info = MemberInfo {
+                votes,
+                disk: member.disk.as_deref().and_then(parse_disk),
+                address: member.address.as_ref().and_then(|text| text.parse().ok()),
+                recorded_disks: reports
+                    .filter_map(|report| parse_disk(report.bootstrap_disk.as_ref()?))
+                    .collect(),
+            };
+            (NodeId(member.node), info)
+        };
+        let learners = newest.learners.iter().map(|member| info(member, false));
+        let voters = newest.outgoing.iter().chain(&newest.voters);
+        Some(Self {
+            index: Index(newest.index),
+            members: learners
+                .chain(voters.map(|member| info(member, true)))
+                .collect(),
+            left_out: statuses.iter().filter_map(left_out).collect(),
+            is_settled: newest.settled,
+            leaders: statuses.iter().filter_map(NodeStatus::leader).collect(),
+        })
+    }
+}
+
+fn parse_disk(text: &str) -> Option<DiskId> {
+    u128::from_str_radix(text, 16).ok().map(DiskId)
+}
+
+fn left_out(status: &NodeStatus) -> Option<NodeId> {
+    status.is_left_out().then_some(NodeId(status.node))
+}
+
+impl Client {
+    /// The newest membership that any node reports for each of `groups`.
+    ///
+    /// # Errors
+    /// The first group for which no node reports one.
+    pub async fn memberships(&self, groups: &[GroupId]) -> Result<Vec<Membership>, GroupId> {
+        let (mut survey, mut memberships) = (Survey::default(), Vec::new());
+        for group in groups {
+            let membership = match groups.len() {
+                1 => survey.members(self, *group).await,
+                _ => survey.once_started(self, *group).await,
+            };
+            memberships.push(membership.ok_or(*group)?);
+        }
+        Ok(memberships)
+    }
+}
+
+/// A running node starts its next group within this time.
+const GROUP_STARTS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Queries nodes about one group after another, waiting only once for each node that is down.
+#[derive(Default)]
+pub(super) struct Survey {
+    silent: BTreeSet<NodeId>,
+}
+
+impl Survey {
+    /// A survey that never queries `node`.
+    pub(super) fn without(node: NodeId) -> Self {
+        Self {
+            silent: [node].into(),
+        }
+    }
+
+    /// The newest membership of `group` that any node reports, if any.
+    pub(super) async fn members(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
+        let group = client.group(group);
+        let ask = |node| group.status(node, STATUS_TIMEOUT);
+        self.ask_each(client.nodes().collect(), ask).await
+    }
+
+    /// Like `members`, but waits for the group to start. A node responds before it has started all
+    /// its groups.
+    async fn once_started(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
+        let group = client.group(group);
+        let ask = |node| group.status(node, STATUS_TIMEOUT);
+        self.ask_until_shown(&client.nodes().collect::<Vec<_>>(), ask)
+            .await
+    }
+
+    async fn ask_until_shown<F: Future<Output = StatusResult>>(
+        &mut self,
+        nodes: &[NodeId],
+        ask: impl Fn(NodeId) -> F,
+    ) -> Option<Membership> {
+        let until = Instant::now() + GROUP_STARTS_WITHIN;
+        loop {
+            let seen = self.ask_each(nodes.to_vec(), &ask).await;
+            let is_down = nodes.iter().all(|node| self.silent.contains(node));
+            if seen.is_some() || is_down || Instant::now() >= until {
+                return seen;
+            }
+            sleep(GROUP_STARTS_WITHIN / 100).await;
+        }
+    }
+
+    async fn ask_each<F: Future<Output = StatusResult>>(
+        &mut self,
+        mut left: Vec<NodeId>,
+        ask: impl Fn(NodeId) -> F,
+    ) -> Option<Membership> {
+        left.retain(|node| !self.silent.contains(node));
+        let mut newest = None;
+        // Try twice: the first request to a distant node may time out while connecting, and the
+        // second reuses the connection.
+        for _ in 0..2 {
+            let (mut seen, mut silent) = (Vec::new(), Vec::new());
+            // Concurrently, because each node that is down takes a full timeout.
+            let responses = join_all(left.iter().map(|node| ask(*node))).await;
+            for (node, response) in left.into_iter().zip(responses) {
+                match response {
+                    Ok(status) => seen.push(status),
+                    // The node is running but has no replica of this group.
+                    Err(CallError::Denied(_)) => {}
+                    Err(_) => silent.push(node),
+                }
+            }
+            left = silent;
+            newest = Membership::newest(&seen);
+            if newest.is_some() {
+                break;
+            }
+        }
+        self.silent.extend(left);
+        newest
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+    use std::cell::RefCell;
+
+    /// Completes the status of a replica.
+    pub(in crate::membership) fn parse(mut status: Value) -> NodeStatus {
+        status["algorithm"] = "raft".into();
+        status["node"] = status["node"].as_u64().unwrap_or(99).into();
+        serde_json::from_value(status).unwrap()
+    }
+
+    #[test]
+    fn an_initial_member_has_a_disk_only_if_all_records_agree() {
+        let has_disk = |records: [Option<&str>; 2]| {
+            let statuses = records.map(|disk| {
+                let voter = json!({ "node": 1, "bootstrap_disk": disk });
+                parse(json!({ "members": { "index": 0, "voters": [voter] } }))
+            });
+            Membership::newest(&statuses).unwrap().members[&NodeId(1)].has_disk(DiskId(7))
+        };
+        assert!(has_disk([Some("07"), None]));
+        assert!(!has_disk([Some("07"), Some("08")]) && !has_disk([None, None]));
+    }
+
+    #[test]
+    fn a_replica_is_left_out_when_its_log_does_not_name_it_and_no_leader_does() {
+        let status = |leader: Option<u16>, voters: &[u16]| {
+            let voters: Vec<_> = voters.iter().map(|node| json!({ "node": node })).collect();
+            parse(
+                json!({ "node": 3, "leader": leader, "members": { "index": 0, "voters": voters } }),
+            )
+        };
+        assert_eq!(left_out(&status(None, &[1, 2])), Some(NodeId(3)));
+        assert_eq!(left_out(&status(None, &[1, 2, 3])), None, "an election");
+        assert_eq!(left_out(&status(Some(1), &[1, 2])), None, "it catches up");
+        let starts = parse(json!({ "node": 3, "leader": null, "members": null }));
+        assert_eq!(left_out(&starts), None, "its disk may be sound");
+        // The group's membership has not changed since it was created.
+        let seen = [status(Some(1), &[1, 2, 3]), status(None, &[1, 2])];
+        let seen = Membership::newest(&seen).expect("both have members");
+        assert!(seen.members.contains_key(&NodeId(3)) && seen.left_out.contains(&NodeId(3)));
+    }
+
+    /// Otherwise no node could be added to a cluster with a one-second round trip.
+    #[tokio::test]
+    async fn far_nodes_are_asked_again_once_they_are_connected() {
+        let (mut survey, asked) = (Survey::default(), RefCell::new(BTreeSet::new()));
+        let ask = |node: NodeId| {
+            let is_first = asked.borrow_mut().insert(node);
+            std::future::ready(match is_first || node == NodeId(2) {
+                true => Err(CallError::Timeout),
+                false => Ok(parse(
+                    json!({ "members": { "index": 7, "voters": [{ "node": 3 }] } }),
+                )),
+            })
+        };
+        let seen = survey.ask_each((1..=3).map(NodeId).collect(), ask).await;
+        assert_eq!(seen.map(|seen| seen.index), Some(Index(7)));
+        assert_eq!(survey.silent, [NodeId(2)].into(), "it is down");
+    }
+
+    /// Regression test: right after the nodes started, `members --add` failed as if the cluster
+    /// were down.
+    #[tokio::test(start_paused = true)]
+    async fn a_group_that_its_nodes_are_about_to_start_is_waited_for() {
+        let (began, nodes) = (Instant::now(), [1, 2].map(NodeId));
+        let starts = |after: Duration| {
+            move |_| {
+                std::future::ready(match began.elapsed() < after {
+                    true => Err(CallError::Denied("no replica of this group".into())),
+                    false => Ok(parse(
+                        json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } }),
+                    )),
+                })
+            }
+        };
+        let mut survey = Survey::default();
+        let soon = survey.ask_until_shown(&nodes, starts(Duration::from_secs(1)));
+        assert!(soon.await.is_some());
+        let never = survey.ask_until_shown(&nodes, starts(Duration::MAX));
+        assert!(never.await.is_none());
+        let before = Instant::now();
+        let down = |_| std::future::ready(Err(CallError::Timeout));
+        assert!(survey.ask_until_shown(&nodes, down).await.is_none());
+        assert_eq!(before.elapsed(), Duration::ZERO);
+    }
+
+    /// Otherwise the node would cost seconds for each of thousands of groups.
+    #[tokio::test]
+    async fn a_node_that_is_down_is_asked_about_one_group_only() {
+        let (mut survey, asked) = (Survey::default(), RefCell::new(Vec::new()));
+        for group in 1..=3_u64 {
+            let ask = |node: NodeId| {
+                asked.borrow_mut().push((group, node.0));
+                std::future::ready(match node.0 {
+                    1 => Err(CallError::Denied("no replica of this group".into())),
+                    2 => Err(CallError::Timeout),
+                    _ => Ok(parse(
+                        json!({ "members": { "index": group, "voters": [{ "node": 3 }] } }),
+                    )),
+                })
+            };
+            let seen = survey.ask_each((1..=3).map(NodeId).collect(), ask).await;
+            assert_eq!(seen.map(|seen| seen.index), Some(Index(group)));
+        }
+        let asked = asked.into_inner();
+        assert_eq!(
+            asked,
+            [(1, 1), (1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 3)]
+        );
+    }
+}

@@ -1,0 +1,271 @@
+//! The membership procedures, on a cluster that has grown from one node to three.
+#![allow(clippy::unwrap_used)]
+
+use consensus_core::{
+    ClientId, DiskId, GroupId, NodeId, Sequence,
+    fault::{Fault, Target},
+    kv::{self, store::KeyValue},
+    platform::NodeBug,
+    service::Answer,
+    storage::wal,
+};
+use net_quic::{
+    Client, ClusterCa, ClusterDir, Role, member,
+    membership::{Change, ChangeOptions, Obstacle},
+    node::{self, Joins, ReplicaSettings},
+    simulation::{Simulation, World},
+};
+use raft::Raft;
+use std::{cell::Cell, fs, path::PathBuf, time::Duration};
+use tokio::time::sleep;
+
+const ONE: NodeId = NodeId(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The group of a host, or `None` for single-group nodes.
+const KINDS: [Option<GroupId>; 3] = [None, Some(GroupId(0)), Some(GroupId(7))];
+
+struct GrownCluster {
+    world: World,
+    dir: ClusterDir,
+    hosted: Option<GroupId>,
+    operator: Client,
+}
+
+impl GrownCluster {
+    /// The only snapshot lists node 1 as the only voter.
+    async fn start(world: World, hosted: Option<GroupId>) -> Self {
+        let path = world.root().join("cluster");
+        let dir = ClusterDir::open_or_create(&path, &[world.address(ONE)]).unwrap();
+        let later = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
+        let dir = dir.with_contacts(later);
+        let operator = dir.operator().unwrap().group(hosted.unwrap_or_default());
+        let cluster = Self {
+            world,
+            dir,
+            hosted,
+            operator,
+        };
+        cluster.install(ONE, false);
+        cluster.write().await;
+        let backup = path.join("backup");
+        cluster
+            .operator
+            .backup(&backup, &Default::default())
+            .await
+            .unwrap();
+        for (id, address) in later {
+            let file = |extension| path.join(format!("node-{id}.{extension}"));
+            let identity = ClusterCa::load(&path).unwrap().issue(Role::Node(id));
+            identity.unwrap().save(&file("pem"), &file("key")).unwrap();
+            let disk = cluster.format(id);
+            cluster.install(id, true);
+            assert!(
+                cluster
+                    .ensure(Change::AddVoter(member(id, disk, address)))
+                    .await
+            );
+        }
+        cluster.write().await;
+        cluster
+    }
+
+    /// Only the first start is told that the node `joins`.
+    fn install(&self, id: NodeId, joins: bool) {
+        let (dir, hosted, joins) = (self.dir.clone(), self.hosted, Cell::new(joins));
+        self.world.install(id, async move |process| {
+            let (listen, limits) = (Some(process.world().address(id)), dir.log_limits());
+            let Some(group) = hosted else {
+                let mut settings = dir.settings::<Raft>(id)?;
+                settings.listen = listen;
+                if joins.take() {
+                    settings.joins = Joins::New;
+                }
+                let mut node = dir
+                    .start_with(settings, limits, KeyValue::default())
+                    .await?;
+                return Ok(node.wait().await?);
+            };
+            let mut settings = dir.host_settings(id)?;
+            settings.listen = listen;
+            let host = dir.start_host(settings).await?;
+            let mut settings = ReplicaSettings::<Raft>::new(group, [ONE]);
+            settings.joins = joins.take();
+            let mut replica = host
+                .start_replica(settings, limits, KeyValue::default())
+                .await?;
+            Ok(replica.wait().await?)
+        });
+    }
+
+    fn format(&self, id: NodeId) -> DiskId {
+        let cluster = self.dir.identity(Role::Operator).unwrap().name().cluster;
+        node::init(&self.dir.data(id), cluster, id).unwrap()
+    }
+
+    async fn write(&self) {
+        let mut session = self.operator.session(TIMEOUT).await.unwrap();
+        session.call(kv::put(b"key", b"value")).await.unwrap();
+    }
+
+    async fn ensure(&self, change: Change) -> bool {
+        let options = ChangeOptions::default();
+        self.operator
+            .ensure(&change, &options)
+            .await
+            .unwrap()
+            .is_new
+    }
+
+    async fn lose_disk(&self) {
+        self.world.crash(ONE).await;
+        fs::remove_dir_all(self.dir.data(ONE)).unwrap();
+    }
+
+    /// Returns the disk with which node 1 votes afterwards.
+    async fn rejoin(&self) -> DiskId {
+        self.world.crash(ONE).await;
+        let (protocol, options) = (
+            Default::default(),
+            ChangeOptions::default().with_groups(self.hosted),
+        );
+        let start = async {
+            self.world.start(ONE);
+            Ok(())
+        };
+        self.dir
+            .rejoin::<Raft, _>(ONE, &protocol, &options, start)
+            .await
+            .unwrap();
+        self.disk()
+    }
+
+    fn disk(&self) -> DiskId {
+        wal::whose(&self.dir.data(ONE)).unwrap().1
+    }
+
+    fn snapshot(&self) -> Option<PathBuf> {
+        let dir = match self.hosted {
+            Some(GroupId(7)) => "groups/7/snapshots",
+            _ => "snapshots",
+        };
+        let files = fs::read_dir(self.dir.data(ONE).join(dir)).ok()?;
+        let mut files = files.map(|file| file.unwrap().path());
+        files.find(|file| {
+            file.extension()
+                .is_some_and(|extension| extension == "snapshot")
+        })
+    }
+
+    /// Whether node 1 opens a session.
+    async fn serves(&self) -> bool {
+        let client = self
+            .dir
+            .client()
+            .unwrap()
+            .group(self.hosted.unwrap_or_default());
+        let call = client.call_at(ONE, ClientId(7), Sequence(0), Default::default(), TIMEOUT);
+        matches!(call.await.unwrap(), Answer::Done(_))
+    }
+}
+
+#[test]
+fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
+    let serves = |hosted, bug| {
+        Simulation::new(1)
+            .with_planted_bug(bug)
+            .check(async move |world| {
+                let cluster = GrownCluster::start(world.clone(), hosted).await;
+                cluster.lose_disk().await;
+                let cut_off = async {
+                    while cluster.snapshot().is_none() {
+                        sleep(Duration::from_millis(1)).await;
+                    }
+                    world.inject(&Fault::Isolate(Target::Node(ONE)));
+                    sleep(Duration::from_secs(2)).await;
+                };
+                tokio::select! {
+                    _ = cluster.rejoin() => panic!("the node was not cut off"),
+                    () = cut_off => cluster.serves().await,
+                }
+            })
+    };
+    assert!(serves(KINDS[1], Some(NodeBug::UnnamedGroupZero)));
+    assert_eq!(KINDS.map(|hosted| serves(hosted, None)), [false; 3]);
+}
+
+#[test]
+fn a_blank_initial_member_does_not_serve_beside_later_members() {
+    let serves = |hosted, bug| {
+        Simulation::new(1)
+            .with_planted_bug(bug)
+            .check(async move |world| {
+                let cluster = GrownCluster::start(world.clone(), hosted).await;
+                cluster.lose_disk().await;
+                let blank = cluster.format(ONE);
+                world.start(ONE);
+                sleep(Duration::from_secs(12)).await;
+                let at_first = cluster.serves().await;
+                world.crash(ONE).await;
+                world.inject(&Fault::Deaf(Target::Node(NodeId(2))));
+                world.inject(&Fault::Deaf(Target::Node(NodeId(3))));
+                world.start(ONE);
+                sleep(Duration::from_secs(1)).await;
+                let after_restart = cluster.serves().await;
+                world.heal();
+                assert_ne!(cluster.rejoin().await, blank);
+                (at_first, after_restart)
+            })
+    };
+    assert_eq!(serves(None, Some(NodeBug::SecondBootstrap)), (true, true));
+    assert_eq!(
+        KINDS.map(|hosted| serves(hosted, None)),
+        [(false, false); 3]
+    );
+}
+
+#[test]
+fn a_disk_is_replaced_only_if_it_is_damaged_or_not_admitted() {
+    for hosted in KINDS {
+        Simulation::new(1).check(async move |world| {
+            let cluster = GrownCluster::start(world.clone(), hosted).await;
+            let first = cluster.disk();
+            assert_eq!(cluster.rejoin().await, first);
+
+            world.crash(ONE).await;
+            fs::remove_file(cluster.snapshot().unwrap()).unwrap();
+            let second = cluster.rejoin().await;
+            assert_ne!(second, first);
+            assert_eq!(cluster.rejoin().await, second);
+
+            assert!(cluster.ensure(Change::Remove(ONE)).await);
+            assert_ne!(cluster.rejoin().await, second);
+
+            // The quorum is nodes 1 and 2, and neither start is told how the node has joined.
+            for id in [1, 2, 3].map(NodeId) {
+                world.crash(id).await;
+            }
+            world.start(ONE);
+            world.start(NodeId(2));
+            cluster.write().await;
+        });
+    }
+}
+
+#[test]
+fn a_change_that_is_already_made_succeeds() {
+    Simulation::new(1).check(async |world| {
+        let cluster = GrownCluster::start(world.clone(), None).await;
+        let id = NodeId(3);
+        let (_, disk) = wal::whose(&cluster.dir.data(id)).unwrap();
+        let listed = member(id, disk, world.address(id));
+        for change in [Change::Readmit, Change::Add, Change::AddVoter] {
+            assert!(!cluster.ensure(change(listed.clone())).await);
+        }
+        let other = Change::Add(member(id, DiskId(7), world.address(id)));
+        let rejected = cluster.operator.ensure(&other, &Default::default()).await;
+        assert_eq!(rejected.unwrap_err().obstacle, Some(Obstacle::IdInUse(id)));
+        assert!(cluster.ensure(Change::Remove(id)).await);
+        assert!(!cluster.ensure(Change::Remove(id)).await);
+    });
+}
