@@ -254,7 +254,7 @@ impl SimulatedFiles {
         context.state.observe([context.id, operation as u64, bytes]);
         if disk.free.is_some() {
             // A node may be unable to start on a full disk.
-            context.allow_failure();
+            context.injected(ErrorKind::StorageFull.into());
         }
         match disk.trap.take() {
             None => {}
@@ -263,12 +263,11 @@ impl SimulatedFiles {
                 context.log(format_args!(
                     "fault: {trap:?} at the file operation {operation:?}"
                 ));
-                context.allow_failure();
                 if matches!(trap, Trap::PowerLoss) {
                     disk.power_loss = Some(context.state.random(0..=100));
                     context.kill();
                 }
-                return Err(io::Error::other("simulated I/O error"));
+                return Err(context.injected(io::Error::other("simulated I/O error")));
             }
         }
         Ok(disk)

@@ -287,11 +287,10 @@ impl World {
             }
             Fault::Skew { by, behind, .. } => {
                 conditions.skew = (by, behind);
-                // A node refuses to start with a certificate that seems invalid.
                 slot.hazards += 1;
                 slot.running
                     .iter()
-                    .for_each(|running| running.context.allow_failure());
+                    .for_each(|running| running.context.note_wrong_clock());
                 Box::new(|slot| {
                     slot.hazards -= 1;
                     lock(&slot.machine.conditions).skew = Default::default();

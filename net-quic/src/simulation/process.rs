@@ -12,7 +12,8 @@ use consensus_core::{
 };
 use std::{
     any::Any,
-    fmt,
+    collections::BTreeSet,
+    fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
@@ -69,8 +70,9 @@ pub(super) struct Context {
     this: Weak<Self>,
     /// False from the moment of a crash: packets and file operations have no effect any more.
     is_alive: AtomicBool,
-    /// A fault has hit this process after which a program may fail.
-    may_fail: AtomicBool,
+    /// Traces of the faults that have hit this process. The program may fail only with an error
+    /// that contains one. They are text, because an I/O error crosses the node's threads as text.
+    excuses: Mutex<BTreeSet<String>>,
     workers: Mutex<Vec<Arc<dyn Worker>>>,
     /// Task polls in the current tick.
     polls: AtomicU64,
@@ -91,7 +93,7 @@ impl Context {
             machine: Arc::clone(machine),
             this: this.clone(),
             is_alive: AtomicBool::new(true),
-            may_fail: AtomicBool::new(false),
+            excuses: Mutex::default(),
             workers: Mutex::default(),
             polls: AtomicU64::new(0),
             has_started_thread: AtomicBool::new(false),
@@ -114,12 +116,27 @@ impl Context {
         self.is_alive.store(false, Relaxed);
     }
 
-    pub(super) fn may_fail(&self) -> bool {
-        self.may_fail.load(Relaxed)
+    /// Whether a fault that has hit this process explains `error`.
+    pub(super) fn explains(&self, error: &str) -> bool {
+        lock(&self.excuses)
+            .iter()
+            .any(|excuse| error.contains(excuse))
     }
 
-    pub(super) fn allow_failure(&self) {
-        self.may_fail.store(true, Relaxed);
+    /// Returns the error of a disk fault, with which the program may fail from now on.
+    pub(super) fn injected(&self, error: io::Error) -> io::Error {
+        let mut excuses = lock(&self.excuses);
+        excuses.insert(error.to_string());
+        if error.kind() == io::ErrorKind::StorageFull {
+            // The node reports this one in its own words.
+            excuses.insert("is full".to_owned());
+        }
+        error
+    }
+
+    /// A node refuses to start with a certificate that seems invalid by its clock.
+    pub(super) fn note_wrong_clock(&self) {
+        lock(&self.excuses).insert("certificate".to_owned());
     }
 
     pub(super) fn log(&self, text: impl fmt::Display) {

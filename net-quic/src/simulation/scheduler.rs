@@ -95,7 +95,7 @@ fn check_exit(process: &Process, result: &Result<(), String>) -> Result<(), Fail
         return Ok(());
     };
     context.log(format_args!("the process fails: {error}"));
-    if context.is_alive() && !context.may_fail() {
+    if context.is_alive() && !context.explains(error) {
         return Err(Failure::Exited {
             machine: context.machine.id,
             error: lock(&context.state.trace).without_root(error),

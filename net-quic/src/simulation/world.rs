@@ -50,7 +50,7 @@ pub(super) struct Slot {
     is_enabled: bool,
     /// The number of faults that keep the machine down.
     pub(super) outages: u32,
-    /// The number of faults after which the program may fail, such as a wrong clock.
+    /// The number of faults that make the clock wrong.
     pub(super) hazards: u32,
     restart_at: Duration,
 }
@@ -142,7 +142,8 @@ impl World {
     /// Runs `program` on `machine`, and again after every crash or exit until it is
     /// [stopped](Self::stop). An earlier program is replaced when it next exits.
     ///
-    /// The run fails if the program returns an error that no fault explains.
+    /// The run fails if the program returns an error that no fault explains: one that neither has
+    /// an injected disk error among its causes, nor is about a certificate under a wrong clock.
     ///
     /// # Panics
     /// For machine 0, which runs the test.
@@ -278,7 +279,7 @@ impl World {
             context.log("the process starts");
             self.with_slot(id, |slot| {
                 if slot.hazards > 0 {
-                    context.allow_failure();
+                    context.note_wrong_clock();
                 }
                 let context = Arc::clone(&context);
                 slot.running = Some(Running {

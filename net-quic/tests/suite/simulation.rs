@@ -148,6 +148,36 @@ fn a_run_reports_why_it_cannot_continue() {
     assert!(matches!(waiting, Failure::TimeLimit(_)), "{waiting}");
 }
 
+#[test]
+fn a_fault_excuses_only_the_exit_that_it_explains() {
+    let run = |is_related| {
+        let outcome = Simulation::new(1).run(async move |world| {
+            let target = Target::Node(MACHINE);
+            world.inject(&Fault::Eio(target));
+            world.inject(&Fault::Skew {
+                target,
+                by: TIMEOUT,
+                behind: false,
+            });
+            world.install(MACHINE, async move |node| {
+                let create = |_| {
+                    platform::files()
+                        .create(&node.world().root().join("file"))
+                        .err()
+                };
+                match (0..1000).find_map(create) {
+                    Some(error) if is_related => Err(error.into()),
+                    _ => Err("another reason".into()),
+                }
+            });
+            sleep(Duration::from_millis(10)).await;
+        });
+        outcome.result
+    };
+    run(true).unwrap();
+    assert!(matches!(run(false), Err(Failure::Exited { .. })));
+}
+
 struct PanicsAtCommand;
 
 impl StateMachine for PanicsAtCommand {
