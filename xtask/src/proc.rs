@@ -106,6 +106,11 @@ pub(crate) fn raise_open_files_limit() {
     }
 }
 
+/// The soft limit on open files, if there is one.
+pub(crate) fn open_files_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
 /// User and system ticks of a `stat` line. The name of the process, in parentheses, may contain anything, so
 /// counting begins after the last parenthesis.
 fn cpu_ticks(stat: &str) -> Option<u64> {

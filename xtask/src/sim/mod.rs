@@ -62,6 +62,15 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     for variant in &variants {
         check_options(flags, variant, catalogue)?;
     }
+    if flags.whole_node {
+        crate::proc::raise_open_files_limit();
+        if whole_node::concurrent_seeds_max() == 0 {
+            return Err(refusal(format!(
+                "--whole-node needs {} open files: raise the limit with `ulimit -n`",
+                whole_node::OPEN_FILES_PER_SEED
+            )));
+        }
+    }
     let mut all = Simulation::default();
     for variant in &variants {
         let name = variant.algorithm;
@@ -70,6 +79,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             options: &variant.options,
             settings: &settings,
             results: Vec::new(),
+            machine_error: None,
         };
         match flags.coordinator {
             _ if flags.shards.is_some() => one.simulate::<OverShards>(),
@@ -77,6 +87,9 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             Coordinator::Together | Coordinator::Apart => {
                 R::named(name, &mut one);
             }
+        }
+        if let Some(error) = one.machine_error {
+            return Err(refusal(error));
         }
         all.runs.append(&mut one.results);
     }
@@ -237,6 +250,8 @@ struct AlgorithmRun<'a> {
     options: &'a Options,
     settings: &'a Settings,
     results: Vec<Run>,
+    /// Why this machine could not run a seed.
+    machine_error: Option<String>,
 }
 
 impl AlgorithmRun<'_> {
@@ -297,6 +312,7 @@ impl AlgorithmRun<'_> {
         }
         let spent = seeds::each(
             seeds,
+            usize::MAX,
             |seed| {
                 let adjust = |drawn: &mut A::Options| adjust::<A>(self.options, drawn);
                 let plain = match shards {
@@ -396,10 +412,18 @@ impl AlgorithmRun<'_> {
         let (mut simulated, mut digest) = (Duration::ZERO, 0_u64);
         let spent = seeds::each(
             seeds,
+            whole_node::concurrent_seeds_max(),
             |seed| whole_node::run(seed, &settings, launcher),
             |result| {
                 if flags.trace {
                     seeds::show_trace(&result.outcome, &result.trace, flags.json);
+                }
+                if let Some(error) = result.machine_error() {
+                    self.machine_error = Some(format!(
+                        "seed {} could not run: {error}",
+                        result.outcome.seed
+                    ));
+                    return;
                 }
                 simulated += result.elapsed;
                 // A sum, because seeds finish in any order.

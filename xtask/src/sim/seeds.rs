@@ -20,6 +20,7 @@ use std::{
 /// Runs every seed and passes on each outcome, in the order in which they end. Returns the time that it took.
 pub(crate) fn each<T: Send>(
     seeds: Range<u64>,
+    workers_max: usize,
     run: impl Fn(u64) -> T + Sync,
     mut ended: impl FnMut(T),
 ) -> Duration {
@@ -32,7 +33,7 @@ pub(crate) fn each<T: Send>(
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     thread::scope(|scope| {
-        for _ in 0..workers {
+        for _ in 0..workers.min(workers_max) {
             let results = results.clone();
             let (next, run, end) = (&next, &run, seeds.end);
             scope.spawn(move || {
@@ -212,7 +213,7 @@ mod tests {
             }),
             ..Outcome::default()
         };
-        let spent = each(1..101, run, |outcome| tally.add(outcome));
+        let spent = each(1..101, usize::MAX, run, |outcome| tally.add(outcome));
         let run = tally.finish("x", Assumptions::Inside, spent, |seed| {
             format!("again {seed}")
         });

@@ -59,3 +59,23 @@ fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
         );
     }
 }
+
+#[test]
+fn a_limit_of_the_machine_is_not_a_violation() {
+    for (setup, status) in [
+        ("ulimit -Sn 16", 0),
+        ("ulimit -n 64", 2),
+        ("export TMPDIR=/nonexistent", 2),
+    ] {
+        let flags =
+            "--whole-node --algorithm raft --seeds 2 --nodes 5 --operations 10 --faults none";
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", &format!("{setup}; exec \"$0\" sim {flags}")]);
+        let output = shell
+            .arg(env!("CARGO_BIN_EXE_xtask"))
+            .output()
+            .expect("there is a shell");
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        assert!(!text(&output.stdout).contains("VIOLATED"), "{output:?}");
+    }
+}

@@ -32,6 +32,7 @@ use consensus_core::{
 use futures_util::future::{join, try_join};
 use net_quic::simulation::{Failure, Simulation, World};
 use operator::Operator;
+use rustix::io::Errno;
 use starter::Application;
 use std::{
     cell::RefCell,
@@ -46,6 +47,12 @@ const LIVENESS: Duration = Duration::from_secs(90);
 
 /// The pause between two looks at a condition that must come true.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Real files back the simulated disks. A seed usually has about ten open.
+pub(super) const OPEN_FILES_PER_SEED: u64 = 128;
+
+/// Stands for the property in a failure of the build or of the real machine.
+const MACHINE: &str = "machine";
 
 /// The faults that the operator causes. [`World::FAULTS`] lists the others.
 const OPERATOR_FAULTS: &[FaultKind] = {
@@ -78,6 +85,30 @@ pub(super) struct SeedResult {
     pub(super) procedures: BTreeMap<&'static str, u64>,
     pub(super) elapsed: Duration,
     pub(super) trace: Vec<String>,
+}
+
+impl SeedResult {
+    /// Why the real machine has ended the run. That says nothing about the simulated nodes.
+    pub(super) fn machine_error(&self) -> Option<&str> {
+        let violation = self.outcome.violation.as_ref()?;
+        // Simulated errors have no error number.
+        let limits = [
+            Errno::MFILE,
+            Errno::NFILE,
+            Errno::NOMEM,
+            Errno::NOSPC,
+            Errno::DQUOT,
+        ];
+        let is_cause = |limit: &Errno| violation.detail.contains(&limit.to_string());
+        (violation.property == MACHINE || limits.iter().any(is_cause))
+            .then_some(&violation.detail[..])
+    }
+}
+
+/// How many seeds fit into the limit on open files.
+pub(super) fn concurrent_seeds_max() -> usize {
+    let limit = crate::proc::open_files_limit();
+    limit.map_or(usize::MAX, |limit| (limit / OPEN_FILES_PER_SEED) as usize)
 }
 
 /// What a run has done so far. It outlives a run that fails.
@@ -133,7 +164,7 @@ pub(super) fn run(
     let run = simulation.traced(settings.trace).run(scenario);
     let violation = run
         .result
-        .unwrap_or_else(|failure| Err(violation_of(&failure)))
+        .unwrap_or_else(|failure| Err(violation_of(&failure, run.events > 0)))
         .err();
     let (expected, violation) = match violation {
         Some(violation) if is_outside && is_about_atomicity(&violation) => (Some(violation), None),
@@ -167,11 +198,13 @@ fn is_about_atomicity(violation: &Violation) -> bool {
     ["atomicity", "told_is_done"].contains(&violation.property)
 }
 
-fn violation_of(failure: &Failure) -> Violation {
+fn violation_of(failure: &Failure, has_started: bool) -> Violation {
     let property = match failure {
         Failure::Panic { .. } => "panic",
         Failure::Exited { .. } => "no_unexplained_exit",
         Failure::Livelock(_) | Failure::TimeLimit(_) => "liveness",
+        Failure::Unseeded => MACHINE,
+        Failure::Io(_) if !has_started => MACHINE,
         _ => "simulation",
     };
     violation(property, failure)
