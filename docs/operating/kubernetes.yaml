@@ -119,6 +119,7 @@ spec:
                 rm rejoin
               fi
               if [ -e rejoining ] && [ "$disk" != "$(cat rejoining)" ]; then rm rejoining; fi
+              [ -e operator ] || rm -f rejoining
               if [ -e rejoining ]; then set -- --rejoin operator; fi
               exec consensus-node node --config node.toml "$@"
           ports:
