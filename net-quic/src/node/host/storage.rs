@@ -4,8 +4,8 @@ use super::{Inner, ReplicaPlan, recorder};
 use crate::node::{
     StartError,
     founding::{BootstrapFile, DiskState, InitialMembersOf},
-    permanent,
     joins::JoinRecord,
+    permanent,
 };
 use consensus_core::{
     DiskId, Lsn, NodeId,
