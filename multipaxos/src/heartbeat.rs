@@ -211,7 +211,7 @@ impl HeartbeatState {
     }
 
     /// Whether the owner of `ballot` has itself recently reported that it leads.
-    fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
+    pub(crate) fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
         self.recent()
             .any(|heard| heard.peer == ballot.node && heard.leader == ballot)
     }

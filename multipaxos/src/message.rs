@@ -116,7 +116,8 @@ pub enum Message {
         /// The sender knows all slots up to this one to be chosen.
         chosen: Index,
     },
-    /// A replica requests chosen entries that it lacks.
+    /// A replica requests chosen entries that it lacks. An empty range asks the leader to repeat
+    /// its chosen index.
     Fetch {
         /// The replica has all slots up to this one.
         after: Index,

@@ -15,6 +15,9 @@ use consensus_core::{
 const RECORD_CHOSEN_EVERY: u64 = 4_096;
 /// Heartbeat rounds without a response before a fetch is retried.
 const FETCH_RETRY_ROUNDS: u8 = 2;
+/// Reminders without a response before a follower fetches instead. A leader of release 0.1.2
+/// ignores reminders.
+const REMINDERS_MAX: u8 = 4;
 
 /// A replica's progress in fetching entries that other nodes know to be chosen.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -24,6 +27,8 @@ pub(crate) struct CatchUp {
     /// Whether entries have arrived since the last heartbeat round.
     pub(crate) arrived: bool,
     pub(crate) backoff: Backoff,
+    /// Reminders sent to the leader since entries last arrived.
+    reminders: u8,
 }
 
 impl CatchUp {
@@ -32,6 +37,7 @@ impl CatchUp {
             asked_after: None,
             arrived: false,
             backoff: Backoff::new(FETCH_RETRY_ROUNDS),
+            reminders: 0,
         }
     }
 }
@@ -86,6 +92,9 @@ impl MultiPaxos {
         }
         // A peer's report is valid for one round only, because the peer may have failed since.
         let (ahead, who) = core::mem::take(&mut self.ahead);
+        if arrived {
+            self.catch_up.reminders = 0;
+        }
         // Do not fetch from a leader that this node cannot hear.
         let hears = !self.config.options.elections
             || self.heartbeats.chosen_at(self.promised.node).is_some();
@@ -104,9 +113,23 @@ impl MultiPaxos {
             if arrived {
                 backoff.answered();
             } else if backoff.is_due() {
-                self.fetch(who, ahead, effects);
+                self.remind_leader_or_fetch(who, ahead, effects);
             }
         }
+    }
+
+    /// A fetch would duplicate accepts that are merely slow. A follower that hears its leader sends
+    /// an empty fetch as a reminder instead. The leader then repeats its chosen index behind those
+    /// accepts, which shows whether they were lost.
+    fn remind_leader_or_fetch(&mut self, peer: NodeId, known: Index, effects: &mut Effects<Self>) {
+        if self.catch_up.reminders >= REMINDERS_MAX
+            || !self.heartbeats.confirmed_by_leader(self.promised)
+        {
+            return self.fetch(peer, known, effects);
+        }
+        self.catch_up.reminders += 1;
+        let (after, through) = (self.chosen, self.chosen);
+        effects.send(self.promised.node, Message::Fetch { after, through });
     }
 
     fn fetch(&mut self, peer: NodeId, known: Index, effects: &mut Effects<Self>) {
@@ -129,9 +152,19 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         after: Index,
-        through: Index,
+        mut through: Index,
         effects: &mut Effects<Self>,
     ) {
+        if through == after {
+            if let Role::Leader(leader) = &mut self.role
+                && let Some(window) = leader.window(from)
+            {
+                window.announced = None;
+                return;
+            }
+            // This node does not replicate to the sender, so nothing is in flight.
+            through = self.chosen;
+        }
         if after < self.slots.base() {
             if let Some(through) = self.send_snapshot(from, effects) {
                 effects.send(from, Message::SnapshotSent { through });

@@ -3,7 +3,7 @@
 use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{Backoff, IgnoredInEq, Index, NodeId};
 
-/// Heartbeat intervals without any acknowledgement before the newest accept is resent.
+/// Heartbeat intervals without any acknowledgement before the newest slot is resent.
 const SILENT_ROUNDS: u8 = 2;
 
 /// An accept in flight.
@@ -14,12 +14,14 @@ struct Flight {
     bytes: usize,
     /// Whether an accept sent later has been acknowledged.
     overtaken: bool,
+    /// Whether its last slot has been resent as a probe.
+    is_split: bool,
 }
 
 /// A leader's view of one acceptor. Acknowledgements may arrive in any order.
 ///
 /// An accept counts as lost once a later one has been acknowledged. If nothing is acknowledged, the
-/// newest accept is resent with backoff, and its acknowledgement reveals which others were lost. A
+/// newest slot is resent with backoff, and its acknowledgement reveals which others were lost. A
 /// link that is merely slow thus carries almost no duplicates.
 ///
 /// Invariant: `through` never decreases under one ballot.
@@ -113,7 +115,16 @@ impl Window {
         accepts_max: usize,
         bytes_max: usize,
     ) -> Option<(Index, Index)> {
-        if self.inflight.len() >= accepts_max || self.inflight_bytes >= bytes_max {
+        // A probe splits an accept in two, which must not count twice.
+        let splits = match self.missing.is_empty() {
+            true => 0,
+            false => self
+                .inflight
+                .iter()
+                .filter(|flight| flight.is_split)
+                .count(),
+        };
+        if self.inflight.len() - splits >= accepts_max || self.inflight_bytes >= bytes_max {
             return None;
         }
         let new = (self.next <= last).then_some((self.next, last));
@@ -133,6 +144,7 @@ impl Window {
             last,
             bytes,
             overtaken: false,
+            is_split: false,
         });
         self.inflight_bytes += bytes;
     }
@@ -281,9 +293,27 @@ impl Window {
                     self.find_overtaken();
                 }
             } else {
-                self.lose(chosen, |flight| *flight == newest);
+                self.probe(newest, chosen);
             }
         }
+    }
+
+    /// Queues the last slot of the `newest` accept for retransmission. Its other slots stay in
+    /// flight: on a slow link, a copy of the whole accept would delay the next one in turn.
+    #[cold]
+    fn probe(&mut self, newest: Flight, chosen: Index) {
+        let mut probe = newest;
+        if newest.first < newest.last
+            && !self.has(newest.last, newest.last)
+            && let Some(remainder) = self.inflight.back_mut()
+        {
+            // The probe takes all the bytes along, or a full window would have no room for it.
+            (remainder.last, remainder.bytes) = (newest.last.previous(), 0);
+            remainder.is_split = true;
+            probe.first = newest.last;
+            self.inflight.push_back(probe);
+        }
+        self.lose(chosen, |flight| *flight == probe);
     }
 
     /// Declares the matching accepts lost. Their chosen slots count as accepted, and the rest are
@@ -388,6 +418,18 @@ mod tests {
             sent.extend(resent(&mut window));
         }
         assert_eq!(sent, [10, 10, 10]);
+        window.accepted(Index(10), Index(10));
+        window.tick(Index::ZERO, true);
+        assert_eq!(resent(&mut window), (1..10).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_full_window_probes_with_one_slot() {
+        let mut window = Window::new(NodeId(2), Index::ZERO);
+        window.sent(Index(1), Index(10), 10);
+        (0..SILENT_ROUNDS).for_each(|_| window.tick(Index::ZERO, true));
+        assert_eq!(window.due(Index(10), 1, 10), Some((Index(10), Index(10))));
+        window.sent(Index(10), Index(10), 1);
         window.accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), (1..10).collect::<Vec<_>>());

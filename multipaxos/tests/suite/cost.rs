@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, payload_bytes};
 use consensus_core::{
-    Algorithm as _, NodeId, Token, contract::replicated_log::Request, log::Commands,
+    Algorithm as _, Class, NodeId, Token, Wire as _, contract::replicated_log::Request,
+    log::Commands,
 };
 use multipaxos::{MultiPaxos, Options, Record};
 use std::time::Duration;
@@ -123,5 +124,48 @@ fn large_commands_cross_slow_links_about_once() {
             times < 1.5,
             "{millis} ms a command: each was sent {times} times"
         );
+    }
+}
+
+/// A batch takes many heartbeat rounds on these links, and is chosen before it reaches the slower
+/// follower. Neither the leader nor that follower may take it for lost.
+#[test]
+fn batches_cross_saturated_links_about_once() {
+    const COMMAND: usize = 16 << 10;
+    const BATCH: usize = 48;
+    const BATCHES: usize = 4;
+    for nanos_per_byte in [[1_000, 1_000], [1_000, 2_000], [100, 3_000]] {
+        let mut cluster = Cluster::new(3, Options::default());
+        cluster.run(Duration::from_secs(1));
+        let leader = cluster.leaders()[0];
+        for (follower, nanos) in (1..=3).filter(|node| *node != leader).zip(nanos_per_byte) {
+            // The messages of a class share a stream, so none overtakes another.
+            cluster.limit_bandwidth((leader, follower), Duration::from_nanos(nanos), |message| {
+                payload_bytes(message) + usize::from(message.class() == Class::Log)
+            });
+        }
+        cluster.sent.clear();
+        for _ in 0..BATCHES {
+            let mut commands = Commands::default();
+            (0..BATCH).for_each(|_| commands.push(&[7; COMMAND]));
+            cluster.ask(
+                leader,
+                Request::Propose {
+                    token: None,
+                    commands,
+                },
+            );
+            cluster.run(Duration::from_secs(1));
+        }
+        cluster.run(Duration::from_secs(30));
+        let last = cluster.status(leader).last;
+        assert!((1..=3).all(|node| cluster.status(node).told == last));
+        let bytes: usize = cluster
+            .sent
+            .iter()
+            .map(|(_, _, message)| payload_bytes(message))
+            .sum();
+        let copies = bytes as f64 / (2 * BATCHES * BATCH * COMMAND) as f64;
+        assert!(copies < 1.1, "{nanos_per_byte:?}: {copies} copies");
     }
 }
