@@ -19,8 +19,12 @@ pub enum LockPolicy {
     NoWait,
     /// It waits if it is older than the holder, and is rejected otherwise.
     WaitDie,
-    /// It preempts a younger holder that is not prepared yet, and waits for any other. A cycle
-    /// through prepared holders on several nodes is broken by the vote timeout.
+    /// It preempts a younger holder that is not prepared yet, waits for a younger holder that is,
+    /// and is rejected by an older holder.
+    ///
+    /// In the paper it waits for an older holder, and a prepared holder is aborted through its
+    /// coordinator. A participant cannot retract its vote here, and waiting in both directions of
+    /// age deadlocks across nodes. Shards still wait for an older holder, so use wait-die there.
     WoundWait,
 }
 
@@ -57,6 +61,8 @@ pub struct Locks {
     waiting: BTreeSet<Age>,
     /// Whether a rejected transaction has freed locks, which must now be offered to the waiters.
     freed: bool,
+    /// Whether wound-wait waits for older holders: see [`replicated`](Self::replicated).
+    waits_for_older: bool,
 }
 
 impl Locks {
@@ -66,6 +72,15 @@ impl Locks {
         Self {
             policy,
             ..Self::default()
+        }
+    }
+
+    /// An empty table that is part of a replicated state. Every release must reach the same
+    /// verdicts from the same log, so wound-wait keeps the rule of release 0.1.1.
+    pub(crate) fn replicated(policy: LockPolicy) -> Self {
+        Self {
+            waits_for_older: true,
+            ..Self::new(policy)
         }
     }
 
@@ -208,20 +223,23 @@ impl Locks {
             return false;
         };
         match self.policy {
-            LockPolicy::WaitDie if age < other => false,
-            LockPolicy::NoWait | LockPolicy::WaitDie => {
+            LockPolicy::WoundWait if age < other && self.waiting.contains(&other) => {
+                // The holder's other locks are free now.
+                self.freed |= !self.waits_for_older;
+                self.drop_claim(holder);
+                verdicts.push(Verdict::Wounded(holder));
+                true
+            }
+            LockPolicy::WoundWait if self.waits_for_older => false,
+            // Only older transactions wait for younger ones, so no cycle can form on any nodes.
+            LockPolicy::WaitDie | LockPolicy::WoundWait if age < other => false,
+            LockPolicy::NoWait | LockPolicy::WaitDie | LockPolicy::WoundWait => {
                 let held = self.claims.get(&transaction).map_or(0, |claim| claim.held);
                 self.freed |= held > 0;
                 self.drop_claim(transaction);
                 verdicts.push(Verdict::Refused(transaction));
                 false
             }
-            LockPolicy::WoundWait if age < other && self.waiting.contains(&other) => {
-                self.drop_claim(holder);
-                verdicts.push(Verdict::Wounded(holder));
-                true
-            }
-            LockPolicy::WoundWait => false,
         }
     }
 }
@@ -298,6 +316,43 @@ mod tests {
         locks.release(t(waiting), &mut verdicts);
         assert_eq!(verdicts.len() as u64, 1 + waiting);
         assert_eq!(locks.waiting(), 0);
+    }
+
+    proptest::proptest! {
+        /// Each transaction locks accounts on two nodes, and ends once both have granted them or
+        /// either has rejected it.
+        #[test]
+        fn no_policy_deadlocks_across_nodes(
+            arrivals in proptest::strategy::Strategy::prop_shuffle(proptest::strategy::Just(Vec::from_iter(0..10_usize))),
+            accounts in proptest::collection::vec(proptest::collection::vec(0..3_u64, 1..3), 10),
+        ) {
+            for policy in [LockPolicy::NoWait, LockPolicy::WaitDie, LockPolicy::WoundWait] {
+                let mut nodes = [Locks::new(policy), Locks::new(policy)];
+                let (mut verdicts, mut granted_once) = (vec![], BTreeSet::new());
+                for &request in &arrivals {
+                    let age = request as u64 / 2;
+                    nodes[request % 2].acquire(t(age), age, accounts[request].clone(), &mut verdicts);
+                }
+                while let Some(verdict) = verdicts.pop() {
+                    let ended = match verdict {
+                        Verdict::Granted(granted) if granted_once.insert(granted) => continue,
+                        Verdict::Granted(ended) | Verdict::Refused(ended) | Verdict::Wounded(ended) => ended,
+                    };
+                    for node in &mut nodes {
+                        node.release(ended, &mut verdicts);
+                    }
+                }
+                assert_eq!(nodes.map(|node| node.waiting() + node.held()), [0, 0], "{policy:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_replicated_table_keeps_the_released_verdicts() {
+        let (mut locks, mut verdicts) = (Locks::replicated(LockPolicy::WoundWait), vec![]);
+        locks.acquire(t(1), 1, vec![5], &mut verdicts);
+        locks.acquire(t(2), 2, vec![5], &mut verdicts);
+        assert_eq!(verdicts, [Verdict::Granted(t(1))]);
     }
 
     /// TP-29: opposite orders do not deadlock at one node, under any policy.

@@ -202,7 +202,7 @@ impl Store {
             items: BTreeMap::new(),
             calls: BTreeMap::new(),
             in_flight: BTreeMap::new(),
-            locks: Locks::new(limits.policy),
+            locks: Locks::replicated(limits.policy),
             applied: BTreeSet::new(),
             covered: BTreeSet::new(),
             checkpoint_every: limits.checkpoint_every,
