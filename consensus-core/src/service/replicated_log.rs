@@ -6,6 +6,7 @@ mod calls;
 mod checkpoint;
 mod consult;
 mod envelope;
+mod in_flight;
 mod limits;
 mod results;
 mod saving;
@@ -32,6 +33,7 @@ use alloc::{
 use bytes::Bytes;
 use calls::Placed;
 use checkpoint::Checkpoints;
+use in_flight::InFlight;
 use results::Results;
 use session::Sessions;
 use stored::Stored;
@@ -95,6 +97,7 @@ pub struct LogService<S> {
     gathered: (usize, usize),
     /// Proposals with a known index, in log order.
     placed: VecDeque<Placed>,
+    in_flight: InFlight,
     /// Reads whose read index is not yet known.
     reading: BTreeMap<Token, Vec<(CallId, Bytes)>>,
     /// Reads that are waiting for their read index to be applied.
@@ -143,6 +146,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             proposed: BTreeMap::new(),
             gathered: (1, 0),
             placed: VecDeque::new(),
+            in_flight: InFlight::default(),
             reading: BTreeMap::new(),
             ready: BTreeMap::new(),
             waiting: 0,
@@ -220,7 +224,7 @@ where
         call.sequence != Sequence(0) && reads().unwrap_or(true)
     }
 
-    fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
+    fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
         if call.body.len() > self.limits.command_bytes_max {
             return out.answer(call.id, Answer::Refused(Refusal::TooLarge));
         }
@@ -250,7 +254,7 @@ where
         self.waiting += 1;
         if reads {
             self.read(call, out);
-        } else {
+        } else if !self.in_flight.attach_or_insert(now, &call) {
             self.propose(&call, out);
         }
     }
@@ -282,6 +286,7 @@ where
                     self.led
                 );
                 (self.leader, self.led) = (leader, epoch);
+                self.in_flight.on_leader_change();
                 self.manager.led(leader, (self.node, self.applied), out);
             }
             Event::Rejected {

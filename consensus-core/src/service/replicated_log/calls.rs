@@ -107,7 +107,23 @@ impl<S: StateMachine + 'static> LogService<S> {
             Executed::Refused(refusal) => Answer::Refused(refusal),
             Executed::Unknown => Answer::Unknown,
         };
+        let repeats = self.in_flight.remove(id);
+        self.respond_to_all(repeats, &answer, out);
         self.answer(id, answer, out);
+    }
+
+    /// Responds to the calls of a proposal that has no result, and to their repetitions.
+    fn fail_proposal<P: Protocol>(
+        &mut self,
+        calls: Vec<CallId>,
+        answer: &Answer,
+        out: &mut Outbox<P>,
+    ) {
+        for id in calls.iter().rev() {
+            let repeats = self.in_flight.remove(*id);
+            self.respond_to_all(repeats, answer, out);
+        }
+        self.respond_to_all(calls, answer, out);
     }
 
     /// The group's log ends at `last`, before the state does. The node would acknowledge the
@@ -153,7 +169,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             _ => Refusal::Busy,
         };
         if let Some(calls) = self.proposed.remove(&token) {
-            self.respond_to_all(calls, &Answer::Refused(refusal), out);
+            self.fail_proposal(calls, &Answer::Refused(refusal), out);
         }
         if let Some(reads) = self.reading.remove(&token) {
             self.respond_to_all(
@@ -186,7 +202,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             }
             // The outcome is unknown: another node may still have these entries and be elected
             // before anything else is committed at their indexes.
-            self.respond_to_all(lost, &Answer::Unknown, out);
+            self.fail_proposal(lost, &Answer::Unknown, out);
         }
         self.placed.push_back(Placed {
             first,
@@ -205,7 +221,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             let Some(front) = self.placed.pop_front() else {
                 break;
             };
-            self.respond_to_all(front.calls, &Answer::Unknown, out);
+            self.fail_proposal(front.calls, &Answer::Unknown, out);
         }
     }
 }
