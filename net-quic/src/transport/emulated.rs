@@ -52,7 +52,12 @@ impl Emulated {
 
     /// Sends one datagram according to `delivery`.
     fn send(&self, transmit: &Transmit<'_>, contents: &[u8], delivery: PacketDelivery) {
+        let queued = self
+            .control
+            .enqueue(transmit.destination, contents.len(), Instant::now());
+        let Some(queued) = queued else { return };
         for delay in delivery.copies.into_iter().flatten() {
+            let delay = queued + delay;
             let one = Transmit {
                 contents,
                 segment_size: None,

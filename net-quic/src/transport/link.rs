@@ -15,8 +15,11 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
+
+/// The queue of a link with limited bandwidth holds one round trip of data, and at least this much.
+const QUEUE_MIN: Duration = Duration::from_millis(50);
 
 /// Controls the emulated links of one socket. Clones control the same links.
 ///
@@ -52,6 +55,8 @@ struct Quality {
     loss: f64,
     duplication: f64,
     reordering: f64,
+    /// Bits per second; unlimited if `None`.
+    bandwidth: Option<f64>,
 }
 
 struct Rules {
@@ -64,6 +69,10 @@ struct Rules {
     cut_in: SortedSet<NodeId>,
     is_deaf: bool,
     is_mute: bool,
+    /// The largest IP packet that the socket sends, in bytes.
+    mtu: Option<usize>,
+    /// When each link with limited bandwidth will have transmitted its queue.
+    busy_until: SortedMap<SocketAddr, Instant>,
 }
 
 /// How one packet is delivered.
@@ -104,6 +113,8 @@ impl LinkControl {
             cut_in: SortedSet::new(),
             is_deaf: false,
             is_mute: false,
+            mtu: None,
+            busy_until: SortedMap::new(),
         };
         let inner = Inner {
             is_active: AtomicBool::new(false),
@@ -115,7 +126,7 @@ impl LinkControl {
     }
 
     /// Creates links to all nodes from a specification such as `delay=20ms,jitter=2ms,loss=0.1%`.
-    /// `dup=` and `reorder=` are also accepted.
+    /// `dup=`, `reorder=`, `bandwidth=` and `mtu=` are also accepted.
     ///
     /// # Errors
     /// If the specification cannot be parsed.
@@ -141,7 +152,9 @@ impl LinkControl {
     /// | `delay [WHOM] 20ms±2ms` | one-way delay that preserves order; `+-` also means `±` |
     /// | `jitter [WHOM] 2ms` | sets only the part after `±` |
     /// | `loss`, `dup`, `reorder [WHOM] 0.1%` | fraction of packets lost, duplicated or reordered |
-    /// | `clear` | `heal`, and removes all other faults |
+    /// | `bandwidth [WHOM] 100Mbit` | bits per second of each link; its queue holds a round trip, at least 50 ms |
+    /// | `mtu 1500` | drops larger IP packets, also to clients; set it before connecting |
+    /// | `clear` | `heal`, and removes all other faults and limits |
     ///
     /// `WHOM` is a node ID or `clients` (any address that is not a node's), and defaults to all
     /// nodes. Only `clients` affects client links, so an operator who isolates a node can still
@@ -182,6 +195,37 @@ impl LinkControl {
         self.rules().delivery(address)
     }
 
+    /// Queues a UDP payload of `bytes`. Returns the time until it has been transmitted, or `None` if
+    /// it exceeds the MTU or the queue is full.
+    pub(crate) fn enqueue(
+        &self,
+        address: SocketAddr,
+        bytes: usize,
+        now: Instant,
+    ) -> Option<Duration> {
+        let (mut rules, address) = (self.rules(), canonical(address));
+        let header_bytes = if address.is_ipv4() { 28 } else { 48 };
+        let bytes = bytes + header_bytes;
+        if rules.mtu.is_some_and(|mtu| bytes > mtu) {
+            return None;
+        }
+        let quality = rules.quality(rules.nodes.get(&address));
+        let Some(bandwidth) = quality.bandwidth else {
+            return Some(Duration::ZERO);
+        };
+        rules.busy_until.retain(|_, until| *until > now);
+        let backlog = rules
+            .busy_until
+            .get(&address)
+            .map_or(Duration::ZERO, |until| *until - now);
+        if backlog > QUEUE_MIN.max(2 * quality.delay) {
+            return None;
+        }
+        let wait = backlog + Duration::from_secs_f64(8.0 * bytes as f64 / bandwidth);
+        rules.busy_until.insert(address, now + wait);
+        Some(wait)
+    }
+
     /// Whether packets from `address` are received.
     pub(crate) fn hears(&self, address: SocketAddr) -> bool {
         let rules = self.rules();
@@ -204,11 +248,19 @@ impl Rules {
         let perfect = Quality::default();
         self.is_deaf
             || self.is_mute
+            || self.mtu.is_some()
             || !self.cut_out.is_empty()
             || !self.cut_in.is_empty()
             || self.clients != perfect
             || self.all != perfect
             || self.each.values().any(|quality| *quality != perfect)
+    }
+
+    /// The quality of the link to a node, or to a client if `node` is `None`.
+    fn quality(&self, node: Option<&NodeId>) -> Quality {
+        node.map_or(self.clients, |node| {
+            *self.each.get(node).unwrap_or(&self.all)
+        })
     }
 
     fn delivery(&mut self, address: SocketAddr) -> PacketDelivery {
@@ -218,8 +270,7 @@ impl Rules {
         };
         let quality = match self.nodes.get(&canonical(address)) {
             Some(node) if self.is_mute || self.cut_out.contains(node) => return LOST,
-            Some(node) => *self.each.get(node).unwrap_or(&self.all),
-            None => self.clients,
+            node => self.quality(node),
         };
         if quality == Quality::default() {
             return PacketDelivery::CLEAN;
@@ -264,8 +315,9 @@ impl Rules {
             ["clear"] => {
                 self.heal();
                 self.each.clear();
-                (self.all, self.clients) = Default::default();
+                (self.all, self.clients, self.mtu) = Default::default();
             }
+            ["mtu", bytes] => self.mtu = Some(parse_mtu(bytes)?),
             [what, value] => self.set(&LinkSelector::All, what, value)?,
             [what, whom, value] => {
                 let whom = match whom {
@@ -303,6 +355,10 @@ impl Rules {
                 let jitter = parse_time(value)?;
                 Box::new(move |quality| quality.jitter = jitter)
             }
+            "bandwidth" => {
+                let bandwidth = parse_bandwidth(value)?;
+                Box::new(move |quality| quality.bandwidth = Some(bandwidth))
+            }
             "loss" | "dup" | "reorder" => {
                 let share = parse_share(value)?;
                 let place: fn(&mut Quality) -> &mut f64 = match what {
@@ -326,8 +382,8 @@ impl Rules {
     }
 }
 
-const UNKNOWN: &str = "known are cut, mute, deaf, isolate, heal, delay, jitter, loss, dup, reorder \
-                       and clear, such as `delay 2 20ms±2ms`";
+const UNKNOWN: &str = "known are cut, mute, deaf, isolate, heal, delay, jitter, loss, dup, reorder, \
+                       bandwidth, mtu and clear, such as `delay 2 20ms±2ms`";
 
 fn parse_node(text: &str) -> Result<NodeId, String> {
     let node = text.parse().ok().filter(|node| *node > 0).map(NodeId);
@@ -340,6 +396,35 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     let time = time.filter(|time| *time <= LONGEST);
     time.ok_or_else(|| {
         format!("`{text}` is not a duration up to 600s, such as 20ms, 150us or 1.5s")
+    })
+}
+
+fn parse_mtu(text: &str) -> Result<usize, String> {
+    // QUIC needs the minimum MTU of IPv6.
+    let mtu = text
+        .parse()
+        .ok()
+        .filter(|mtu| (1280..=65_536).contains(mtu));
+    mtu.ok_or_else(|| format!("`{text}` is not an MTU from 1280 to 65536"))
+}
+
+/// Parses bits per second. The unit is required, because `100M` could also mean bytes.
+fn parse_bandwidth(text: &str) -> Result<f64, String> {
+    let parse = || {
+        let units = ["bit", "bit/s", "bps"];
+        let number = units
+            .iter()
+            .find_map(|unit| text.strip_suffix(unit))?
+            .to_lowercase();
+        let mut prefixes = [('k', 1e3), ('m', 1e6), ('g', 1e9)].into_iter();
+        let scaled =
+            prefixes.find_map(|(prefix, scale)| Some((number.strip_suffix(prefix)?, scale)));
+        let (digits, scale) = scaled.unwrap_or((&number, 1.0));
+        Some(digits.parse::<f64>().ok()? * scale)
+    };
+    let bandwidth = parse().filter(|bits| (1e4..=1e12).contains(bits));
+    bandwidth.ok_or_else(|| {
+        format!("`{text}` is not a bandwidth from 10kbit to 1000Gbit, such as 100Mbit")
     })
 }
 
@@ -442,11 +527,39 @@ mod tests {
             "loss 101%",
             "lag 5ms",
             "delay 2 700s",
+            "mtu 576",
+            "bandwidth 100",
+            "bandwidth 0Mbit",
+            "bandwidth 10MBps",
+            "bandwidth NaNbit",
         ] {
             let error = link.command(command).unwrap_err();
             assert_eq!(error.command, command);
             assert!(!link.is_active(), "{command}");
         }
         assert_eq!(link.delivery(node), PacketDelivery::CLEAN);
+    }
+
+    #[test]
+    fn the_mtu_includes_the_headers() {
+        let (link, node, _) = links();
+        link.command("mtu 1500").unwrap();
+        assert!(link.is_active());
+        let waits = [1472, 1473].map(|bytes| link.enqueue(node, bytes, Instant::now()));
+        assert_eq!(waits, [Some(Duration::ZERO), None]);
+    }
+
+    #[test]
+    fn a_limited_link_spaces_packets_and_drops_those_beyond_its_queue() {
+        let (link, node, client) = links();
+        link.command("bandwidth 12Mbit").unwrap();
+        let (now, ms) = (Instant::now(), Duration::from_millis);
+        let waits: Vec<_> = (0..100)
+            .filter_map(|_| link.enqueue(node, 1472, now))
+            .collect();
+        assert_eq!(waits, (1..=51).map(ms).collect::<Vec<_>>());
+        assert_eq!(link.enqueue(client, 1472, now), Some(Duration::ZERO));
+        assert_eq!(link.enqueue(node, 1472, now + ms(41)), Some(ms(11)));
+        assert_eq!(link.enqueue(node, 1472, now + ms(900)), Some(ms(1)));
     }
 }
