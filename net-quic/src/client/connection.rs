@@ -1,6 +1,7 @@
 //! A client's connection to one node, shared by all callers.
 
 use crate::client::directory::Directory;
+use crate::client::liveness::Monitor;
 use crate::error::CallError;
 use crate::transport::call::{ClientRequest, ClientResponse};
 use crate::transport::close;
@@ -66,6 +67,7 @@ pub(crate) struct ClientConnection {
     started: Instant,
     /// When the node last served a call as leader, in microseconds since `started`.
     last_response: AtomicU64,
+    pub(super) liveness: Monitor,
     /// When the node was last asked to report each group's leader.
     asked: Mutex<SortedMap<GroupId, Instant>>,
     /// Pending calls by request ID. `None` once the connection is lost.
@@ -138,13 +140,20 @@ impl ClientConnection {
             is_used: AtomicBool::new(false),
             started: Instant::now(),
             last_response: AtomicU64::new(0),
+            liveness: Monitor::new(),
             asked: Mutex::default(),
             waiting: Mutex::new(Some(BTreeMap::new())),
         });
         let epoch = started.queue.attach(send);
         let task = Task(Arc::clone(&started));
+        let receive_window = limits.receive_window;
         tokio::spawn(async move {
             let Task(task) = &task;
+            let has_calls = || {
+                task.waiting()
+                    .as_ref()
+                    .is_some_and(|calls| !calls.is_empty())
+            };
             tokio::select! {
                 () = task.queue.drain(epoch) => {}
                 refused = task.listen(frames, &directory) => {
@@ -153,6 +162,7 @@ impl ClientConnection {
                 _ = task.connection.closed() => {}
                 () = task.unused() => {}
                 () = task.retired() => {}
+                never = task.liveness.run(&task.connection, receive_window, has_calls) => match never {},
             }
         });
         started
@@ -284,6 +294,9 @@ impl ClientConnection {
             }
             None => return Err(lost()),
         };
+        if in_flight == 1 {
+            self.liveness.resume();
+        }
         let request = request(id);
         let most = self.frame_bytes_max;
         match self

@@ -83,6 +83,11 @@ impl Leader {
         self.led.borrow().0
     }
 
+    /// The newest reported leader.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.led.borrow().1
+    }
+
     /// Waits until a node other than `node` leads in an epoch after `since`.
     pub(crate) async fn led_by_another(&self, node: NodeId, since: Epoch) -> NodeId {
         let mut led = self.led.subscribe();

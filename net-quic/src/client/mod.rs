@@ -3,10 +3,13 @@
 pub(crate) mod connection;
 pub(crate) mod connector;
 pub(crate) mod directory;
+mod liveness;
+mod nearest;
 mod route;
 pub(crate) mod session;
 pub(crate) mod session_pool;
 mod setup;
+mod silence;
 pub(crate) mod transactions;
 #[cfg(feature = "typed")]
 pub(crate) mod typed;
@@ -23,6 +26,7 @@ use consensus_core::{
     runtime::Management,
     service::{Answer, Manage, Refusal},
 };
+use nearest::Nearest;
 use route::{LeaderRequest, ResendPolicy};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout_at;
@@ -51,6 +55,7 @@ pub struct Client {
     /// The group that calls are addressed to.
     group: GroupId,
     leader: Arc<Leader>,
+    nearest: Option<Arc<Nearest>>,
 }
 
 #[derive(Debug)]
@@ -93,6 +98,10 @@ impl Client {
             inner: Arc::clone(&self.inner),
             group,
             leader: self.directory().leader(group),
+            nearest: self
+                .nearest
+                .as_ref()
+                .map(|nearest| Arc::new(Nearest::new(nearest.node))),
         }
     }
 
@@ -101,7 +110,30 @@ impl Client {
         self.group
     }
 
-    /// The node to try first.
+    /// Returns a client that calls `node` first, and shares its connections with this one. This
+    /// saves the way to a distant node wherever several nodes can serve: with Paxos, follower reads
+    /// and shards.
+    ///
+    /// The client leaves `node` when it fails or redirects, and returns when it serves again.
+    /// [Queries](Self::read) stay at a follower that redirects only commands.
+    #[must_use]
+    pub fn near(&self, node: NodeId) -> Self {
+        Self {
+            nearest: Some(Arc::new(Nearest::new(node))),
+            ..self.clone()
+        }
+    }
+
+    /// The node to which this client currently sends commands. `None` if it knows no node.
+    #[must_use]
+    pub fn current_node(&self) -> Option<NodeId> {
+        match &self.nearest {
+            Some(nearest) if nearest.commands.is_active() => Some(nearest.node),
+            _ => self.preferred(),
+        }
+    }
+
+    /// The node to try first, unless the nearest node serves.
     pub(crate) fn preferred(&self) -> Option<NodeId> {
         self.directory().preferred(&self.leader)
     }
@@ -212,7 +244,11 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let what = LeaderRequest::Call(client, sequence, body);
-        self.route(timeout, what, ResendPolicy::Once).await
+        let policy = match client {
+            session::QUERY_CLIENT => ResendPolicy::Query,
+            _ => ResendPolicy::Once,
+        };
+        self.route(timeout, what, policy).await
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
@@ -224,9 +260,9 @@ impl Client {
         self.leader.epoch() > Epoch::ZERO
     }
 
-    /// The round-trip time to the preferred node, or zero if there is no connection.
+    /// The round-trip time to the current node, or zero if there is no connection.
     pub(crate) fn round_trip(&self) -> Duration {
-        let connection = self.preferred().and_then(|node| self.connection(node));
+        let connection = self.current_node().and_then(|node| self.connection(node));
         connection.map_or(Duration::ZERO, |connection| connection.round_trip())
     }
 

@@ -4,6 +4,8 @@
 //! Rarely taken paths are boxed futures. An `async fn` would enlarge every call's future, and be
 //! compiled again in every crate that makes a call.
 
+use super::liveness::{self, Liveness, PERIOD_MIN as SILENCE};
+use super::nearest::Preference;
 use super::{Client, answer};
 use crate::client::connection::ClientConnection;
 use crate::client::directory::Directory;
@@ -16,7 +18,7 @@ use consensus_core::{
     ClientId, Epoch, GroupId, NodeId, Sequence,
     service::{Answer, Manage, Refusal},
 };
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     convert::Infallible,
     sync::{
@@ -27,12 +29,6 @@ use std::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-/// After this long without a response the node may be down, so other nodes are asked for the
-/// leader. Shorter than any election timeout, so that the client learns of a new leader
-/// immediately.
-const SILENCE: Duration = Duration::from_millis(100);
-/// The same threshold in round trips. The longer of the two applies.
-const SILENT_ROUND_TRIPS: u32 = 4;
 /// A node that is busy but making progress has served a call within half of this time.
 const BUSY: Duration = Duration::from_secs(2);
 /// How many other nodes are asked at a time. Enough to find one that is up and knows the leader,
@@ -73,6 +69,8 @@ pub(super) enum ResendPolicy {
     Never,
     /// The service keeps a session, so the call is executed at most once.
     Once,
+    /// The call has no effects.
+    Query,
 }
 
 /// The redirects that one call has followed, to detect cycles. Nodes in a minority partition
@@ -113,11 +111,9 @@ impl Drop for Waiting<'_> {
     /// on to another node. Otherwise later callers would wait for the same node.
     fn drop(&mut self) {
         let is_silent = || !self.connection.has_responded_recently(self.sent);
-        let patience = SILENCE.max(self.connection.round_trip() * SILENT_ROUND_TRIPS);
-        if !self.has_ended && self.sent.elapsed() >= patience && is_silent() {
-            self.client
-                .directory()
-                .leave(&self.client.leader, self.node);
+        let period = || liveness::period(self.connection.round_trip());
+        if !self.has_ended && self.sent.elapsed() >= period() && is_silent() {
+            self.client.leave(self.node);
         }
     }
 }
@@ -139,14 +135,15 @@ impl Client {
         let mut unreached = None;
         let mut hints = Hints::default();
         let leader = &*self.leader;
-        let mut node = directory.preferred(leader);
+        let mut node = self.first_target(repeats);
         while let Some(wanted) = node.filter(|_| Instant::now() < until) {
             let since = leader.epoch();
             let reached = tokio::select! {
                 biased;
-                reached = self.reach(wanted, until) => reached,
+                reached = self.reach(wanted, until, repeats) => reached,
                 // Nothing has been sent yet, so the new leader can be tried immediately.
                 next = leader.led_by_another(wanted, since) => {
+                    self.suspend_nearest(wanted);
                     (node, absent) = (Some(next), None);
                     continue;
                 }
@@ -164,6 +161,7 @@ impl Client {
                 // Otherwise the unresponsive node would be tried first whenever its substitute is
                 // not the leader.
                 leader.turn(wanted, at);
+                self.suspend_nearest(wanted);
                 unreached = Some(wanted);
             } else if unreached == Some(at) {
                 unreached = None;
@@ -192,6 +190,9 @@ impl Client {
                     Refusal::NotLeader(Some(hint)) if directory.node(hint).is_some() => {
                         leader.deposed(at, hint, since);
                         leader.prefer(hint);
+                        if let Some(preference) = self.preference(at, repeats) {
+                            preference.on_redirect();
+                        }
                         if unreached == Some(hint)
                             && let Some(known) = directory.node(hint)
                         {
@@ -205,37 +206,43 @@ impl Client {
                     // Connecting to the leader merely took longer than connecting to a node without
                     // a replica.
                     Refusal::NotLeader(None)
-                        if at != wanted && self.connection(wanted).is_some() =>
+                        if at != wanted && self.usable_connection(wanted, repeats).is_some() =>
                     {
                         leader.prefer(wanted);
                         wanted
                     }
-                    Refusal::NotLeader(_) | Refusal::ShuttingDown => directory.leave(leader, at),
+                    Refusal::NotLeader(_) | Refusal::ShuttingDown => self.leave(at),
                     // A node that has lost its quorum also reports busy, because all its calls are
                     // stuck. Move on if it has served none recently.
                     Refusal::Busy
                         if !connection
                             .has_responded_recently(sent.checked_sub(BUSY).unwrap_or(sent)) =>
                     {
-                        directory.leave(leader, at);
+                        self.leave(at);
                         return Ok(Answer::Refused(refusal));
                     }
                     Refusal::DiskFull => {
                         // A node reports a full disk before it checks for leadership, and another
                         // node may have space.
-                        directory.leave(leader, at);
+                        self.leave(at);
                         return Ok(Answer::Refused(refusal));
                     }
                     other => return Ok(Answer::Refused(other)),
                 },
                 Ok(answer) => {
                     connection.note_response();
-                    leader.prefer(at);
+                    match (self.preference(at, repeats), &what) {
+                        // Some nodes open a session and then redirect its commands.
+                        (Some(_), LeaderRequest::Call(_, Sequence(0), _)) => {}
+                        // The nearest node need not be the leader, which other callers look for.
+                        (Some(preference), _) => preference.on_response(),
+                        (None, _) => leader.prefer(at),
+                    }
                     return Ok(answer);
                 }
                 Err(error @ CallError::Unreachable { .. }) => {
                     failed = error;
-                    directory.leave(leader, at)
+                    self.leave(at)
                 }
                 Err(error) => {
                     // Stay with a leader that is only slow: being redirected back by the other
@@ -246,7 +253,7 @@ impl Client {
                         _ => false,
                     };
                     if is_gone {
-                        directory.leave(leader, at);
+                        self.leave(at);
                     }
                     return Err(error);
                 }
@@ -269,16 +276,68 @@ impl Client {
         }
     }
 
+    /// The nearest node if it serves such requests or is due for a trial, else the preferred node.
+    fn first_target(&self, policy: ResendPolicy) -> Option<NodeId> {
+        let nearest = self.nearest.as_ref().map(|nearest| nearest.node);
+        let nearest = nearest.filter(|node| {
+            let is_connected = || {
+                // A connection attempt continues in the background, and delays no call.
+                let attempt = self.inner.connector.connect(*node, Instant::now());
+                matches!(attempt.now_or_never(), Some(Ok(connection)) if !connection.liveness.is_silent())
+            };
+            self.preference(*node, policy).is_some_and(|preference| preference.admits(is_connected))
+        });
+        nearest.or_else(|| self.preferred())
+    }
+
+    /// The preference for `node`, if it is the nearest.
+    fn preference(&self, node: NodeId, policy: ResendPolicy) -> Option<&Preference> {
+        let nearest = self
+            .nearest
+            .as_ref()
+            .filter(|nearest| nearest.node == node)?;
+        Some(match policy {
+            ResendPolicy::Query => &nearest.queries,
+            ResendPolicy::Never | ResendPolicy::Once => &nearest.commands,
+        })
+    }
+
+    fn suspend_nearest(&self, failed: NodeId) {
+        if let Some(nearest) = self
+            .nearest
+            .as_ref()
+            .filter(|nearest| nearest.node == failed)
+        {
+            nearest.on_failure();
+        }
+    }
+
+    /// Moves on from a node that cannot serve. Returns the node to try next.
+    fn leave(&self, node: NodeId) -> NodeId {
+        self.suspend_nearest(node);
+        self.directory().leave(&self.leader, node)
+    }
+
+    fn usable_connection(
+        &self,
+        node: NodeId,
+        policy: ResendPolicy,
+    ) -> Option<Arc<ClientConnection>> {
+        self.connection(node)
+            .filter(|connection| !self.avoids(node, connection, policy))
+    }
+
     /// Returns a connection to `wanted`, or to a later node if `wanted` is unresponsive. Any node
     /// can redirect to the leader.
     async fn reach(
         &self,
         wanted: NodeId,
         until: Instant,
+        policy: ResendPolicy,
     ) -> Result<(NodeId, Arc<ClientConnection>), CallError> {
-        match self.connection(wanted) {
+        match self.usable_connection(wanted, policy) {
             Some(connection) => Ok((wanted, connection)),
-            None => self.connect_from(wanted, until).await,
+            None => self.connect_from(wanted, until, policy).await,
         }
     }
 
@@ -286,11 +345,16 @@ impl Client {
         &self,
         wanted: NodeId,
         until: Instant,
+        policy: ResendPolicy,
     ) -> BoxFuture<'_, Result<(NodeId, Arc<ClientConnection>), CallError>> {
         Box::pin(async move {
             let connector = &self.inner.connector;
             let mut nodes: Vec<_> = self.nodes().collect();
-            nodes.sort_by_key(|node| (*node < wanted, *node));
+            nodes.sort_by_cached_key(|node| {
+                let connection = self.connection(*node);
+                let is_avoided = connection.is_some_and(|open| self.avoids(*node, &open, policy));
+                (is_avoided, *node < wanted, *node)
+            });
             let connected = race::first(nodes, async |node| {
                 let connection = connector.connect(node, until).await?;
                 Ok((node, connection))
@@ -318,19 +382,27 @@ impl Client {
         let since = self.leader.epoch();
         let request = self.naming(connection, node, request)?;
         let mut response = connection.send(request)?;
-        if let Ok(response) = timeout_at(until.min(asked + SILENCE), &mut response).await {
-            return answer(response?);
+        let mut silent = asked;
+        // If earlier calls have found the node unresponsive, the next leader may be reported at any moment.
+        if !connection.liveness.is_suspect() {
+            if let Ok(response) = timeout_at(until.min(asked + SILENCE), &mut response).await {
+                return answer(response?);
+            }
+            silent += liveness::period(connection.round_trip());
         }
-        let silent = asked + connection.round_trip() * SILENT_ROUND_TRIPS;
         let witnesses = async {
             sleep_until(silent).await;
             // If the node has restarted, this packet makes the new process reset the connection.
             // Nothing else would be sent for a while.
             self.ask_about_leader(connection, node);
-            self.ask_others(node, until).await
+            self.ask_others(node, connection, until).await
         };
         let changed = async {
             let misrouted = async {
+                if self.preference(node, repeats).is_some() {
+                    // The nearest node is called on purpose, even if it does not lead.
+                    std::future::pending::<()>().await;
+                }
                 sleep_until(silent).await;
                 while connection.has_responded_recently(asked) {
                     sleep(SILENCE).await;
@@ -343,9 +415,10 @@ impl Client {
                 next = misrouted => next,
             };
             self.leader.turn(node, next);
+            self.suspend_nearest(node);
             match repeats {
                 ResendPolicy::Never => std::future::pending().await,
-                ResendPolicy::Once => next,
+                ResendPolicy::Once | ResendPolicy::Query => next,
             }
         };
         tokio::select! {
@@ -355,6 +428,10 @@ impl Client {
                 Err(_) => Err(CallError::Timeout),
             },
             to = changed => Err(CallError::LeaderChanged { from: node, to }),
+            next = self.substitute(node, connection, repeats) => {
+                self.leader.turn(node, next);
+                Err(CallError::Disconnected(node))
+            }
             never = witnesses => match never {},
         }
     }
@@ -387,12 +464,22 @@ impl Client {
     }
 
     /// Keeps connections to nodes other than `node`, so that they report the leader. Starts with a
-    /// few, and adds more while none is reachable.
-    fn ask_others(&self, node: NodeId, until: Instant) -> BoxFuture<'_, Infallible> {
-        Box::pin(self.keep_witnesses(node, until))
+    /// few, and adds more while none is reachable or `node` is silent.
+    fn ask_others<'a>(
+        &'a self,
+        node: NodeId,
+        called: &'a ClientConnection,
+        until: Instant,
+    ) -> BoxFuture<'a, Infallible> {
+        Box::pin(self.keep_witnesses(node, called, until))
     }
 
-    async fn keep_witnesses(&self, node: NodeId, until: Instant) -> Infallible {
+    async fn keep_witnesses(
+        &self,
+        node: NodeId,
+        called: &ClientConnection,
+        until: Instant,
+    ) -> Infallible {
         let mut others: Vec<_> = self.nodes().filter(|other| *other != node).collect();
         others.sort_by_key(|other| (*other < node, *other));
         let has_stable_witness = AtomicBool::new(false);
@@ -428,7 +515,12 @@ impl Client {
             // Any member of group 0 knows its leader. For other groups, these nodes may have no
             // replica.
             if self.group == GroupId::default() && has_stable_witness.load(Relaxed) {
-                break;
+                // After a failure any node may lead next, and its handshake would prolong the outage.
+                tokio::select! {
+                    biased;
+                    Some(never) = witnesses.next() => return never,
+                    () = called.liveness.wait_for(|state| state == Liveness::Silent) => {}
+                }
             }
         }
         match witnesses.next().await {

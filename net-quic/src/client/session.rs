@@ -28,16 +28,17 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Maximum backoff while nodes report that they are busy. Fast retries would add to their load.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// The client ID of queries, which need no session.
+pub(super) const QUERY_CLIENT: ClientId = ClientId(0);
+
 /// A session with a replicated state machine. Each call is executed at most once, no matter how
 /// often or at which nodes it is retried. Calls are sequential; for concurrent calls see
 /// [`SessionPool`](crate::SessionPool).
 ///
-/// The plain two-phase and three-phase commit services do not deduplicate calls. With them, a
-/// session never retries a call that may have been executed: the call fails with
-/// [`SessionError::Unknown`], and [`repeat`](Self::repeat) is rejected.
-///
-/// Paxos registers keep no sessions, so a retried `Put` may overwrite another client's later write:
-/// see [`consensus_core::service::register`].
+/// Paxos registers and the plain two-phase and three-phase commit services do not deduplicate
+/// calls. With them, a session never retries a call that may have been executed: the call fails
+/// with [`SessionError::Unknown`], and [`repeat`](Self::repeat) is rejected. If its node falls
+/// silent and another can serve, the call fails without waiting for its timeout.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -98,8 +99,8 @@ pub enum SessionError {
     #[error("refused: {0}")]
     Refused(Refusal),
     /// No node reported the outcome in time. The call may have been executed, or may still be.
-    /// [`Session::repeat`] retries without executing it twice, except for a `Put` on a Paxos
-    /// register. If the service does not deduplicate, the retry is rejected: check for the call's
+    /// [`Session::repeat`] retries without executing it twice. If the service does not
+    /// deduplicate, the retry is rejected: check for the call's
     /// effects before making it again, in this or another session.
     #[error(
         "no node reported the outcome in time: a query can be sent again; retry a command with \
@@ -198,7 +199,7 @@ impl Client {
         query: Bytes,
         options: SessionOptions,
     ) -> Result<Bytes, SessionError> {
-        let session = Session::unopened(self, ClientId(0), options);
+        let session = Session::unopened(self, QUERY_CLIENT, options);
         let until = deadline::within(options.timeout);
         let mut is_unknown = false;
         // Any sequence number except 0, which opens a session.
@@ -323,8 +324,13 @@ impl Session {
                     true => ATTEMPT_WITH_LEADER_REPORTS,
                     false => ATTEMPT,
                 });
-            let far = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
-            let timeout = left.min(attempt.max(far).saturating_mul(longer));
+            let timeout = if left <= attempt {
+                // Reading the round-trip time would lock the connection.
+                left
+            } else {
+                let far = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
+                left.min(attempt.max(far).saturating_mul(longer))
+            };
             let mut pause = PAUSE;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut grow = || {

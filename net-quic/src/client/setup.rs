@@ -90,6 +90,7 @@ impl Client {
             inner: Arc::new(inner),
             group,
             leader,
+            nearest: None,
         })
     }
 

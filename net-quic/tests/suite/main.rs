@@ -31,6 +31,7 @@ mod restart;
 mod rotation;
 mod session_limit;
 mod sessions;
+mod silent_nodes;
 mod simulation;
 mod typed;
 mod verification;

@@ -1,0 +1,130 @@
+//! Tells a silent node from a busy one. A busy node delays its responses, but its transport still
+//! acknowledges packets.
+
+use quinn::{Connection, VarInt};
+use std::{convert::Infallible, time::Duration};
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep,
+};
+
+/// The shortest [`period`]. It is below any election timeout, so that the client is connected to
+/// other nodes before one of them leads.
+pub(super) const PERIOD_MIN: Duration = Duration::from_millis(100);
+const PERIOD_ROUND_TRIPS: u32 = 4;
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The time without a packet after which a node may be down.
+pub(super) fn period(round_trip: Duration) -> Duration {
+    PERIOD_MIN.max(round_trip * PERIOD_ROUND_TRIPS)
+}
+
+/// The evidence that packets give about a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Liveness {
+    /// The connection has been idle.
+    Unknown,
+    /// A packet arrived within the last period.
+    Responsive,
+    /// No packet arrived for one period.
+    Suspect,
+    /// No packet arrived for two periods.
+    Silent,
+}
+
+/// Monitors one connection on behalf of all its callers.
+#[derive(Debug)]
+pub(super) struct Monitor {
+    state: watch::Sender<Liveness>,
+    activity: Notify,
+}
+
+impl Monitor {
+    /// A monitor for a connection that has just completed its handshake.
+    pub(super) fn new() -> Self {
+        Self {
+            state: watch::Sender::new(Liveness::Responsive),
+            activity: Notify::new(),
+        }
+    }
+
+    /// Resumes the monitoring of an idle connection.
+    pub(super) fn resume(&self) {
+        self.activity.notify_one();
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        *self.state.borrow() >= Liveness::Suspect
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        *self.state.borrow() == Liveness::Silent
+    }
+
+    /// Keeps the connection monitored until its state satisfies `condition`.
+    pub(super) async fn wait_for(&self, condition: fn(Liveness) -> bool) {
+        let mut state = self.state.subscribe();
+        self.resume();
+        // This cannot fail, because `self` holds the sender.
+        let _ = state.wait_for(|state| condition(*state)).await;
+    }
+
+    fn set(&self, next: Liveness) {
+        self.state
+            .send_if_modified(|state| std::mem::replace(state, next) != next);
+    }
+
+    /// Counts received packets, and probes the node when there are none. An idle connection costs
+    /// neither packets nor timers.
+    pub(super) async fn run(
+        &self,
+        connection: &Connection,
+        receive_window: u32,
+        has_calls: impl Fn() -> bool,
+    ) -> Infallible {
+        let received = || connection.stats().udp_rx.datagrams;
+        let is_watched = || self.state.receiver_count() > 0;
+        let mut packets = received();
+        // Count checks instead of time, so that a stall of this process is not blamed on the node.
+        let mut quiet_checks = 0;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let before = std::mem::replace(&mut packets, received());
+            if packets != before {
+                quiet_checks = 0;
+                self.set(Liveness::Responsive);
+            } else if quiet_checks > 0 || has_calls() || is_watched() {
+                // Once begun, the count outlasts its calls: their timeouts may be too short for it.
+                quiet_checks += 1;
+                let period = period(connection.rtt()).as_nanos();
+                let checks_per_period = period.div_ceil(CHECK_INTERVAL.as_nanos());
+                if quiet_checks >= 2 * checks_per_period {
+                    self.set(Liveness::Silent);
+                } else if quiet_checks >= checks_per_period {
+                    self.set(Liveness::Suspect);
+                }
+                // QUIC retransmits a lost probe, but with a growing delay.
+                if quiet_checks % (checks_per_period / 2) == 0 {
+                    probe(connection, receive_window);
+                }
+            } else {
+                self.set(Liveness::Unknown);
+                self.activity.notified().await;
+                packets = received();
+                if is_watched() {
+                    probe(connection, receive_window);
+                }
+            }
+        }
+    }
+}
+
+/// Sends a packet that the node's transport must acknowledge.
+///
+/// A request would not do: it waits behind the others when a busy node stops reading. Quinn cannot
+/// send a PING on demand, but it announces a larger window with a MAX_DATA frame, which is exempt
+/// from flow control.
+fn probe(connection: &Connection, receive_window: u32) {
+    connection.set_receive_window(VarInt::from_u32(receive_window.saturating_sub(1)));
+    connection.set_receive_window(VarInt::from_u32(receive_window));
+}
