@@ -33,7 +33,7 @@ impl Window {
         self.warmup + self.measured
     }
 
-    fn contains(&self, moment: Duration) -> bool {
+    pub(crate) fn contains(&self, moment: Duration) -> bool {
         moment >= self.warmup && moment < self.end()
     }
 
@@ -233,6 +233,12 @@ impl Recorder {
         if self.window.contains(intended) {
             self.late.record(by);
         }
+    }
+
+    /// The operations of an open loop that found no idle client. Every other one was recorded as
+    /// [late](Self::late), however slightly.
+    pub(crate) fn queued(&self) -> u64 {
+        self.counts.completed().saturating_sub(self.late.count())
     }
 
     /// Records an operation that completed or was abandoned.

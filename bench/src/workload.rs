@@ -97,6 +97,7 @@ impl Workload {
             keys: Keys::new(self.keys, self.zipf)?,
             read_ratio: self.read_ratio,
             filler,
+            site: None,
             client,
             sequence: 0,
             rng,
@@ -110,12 +111,47 @@ pub struct Operations {
     keys: Keys,
     read_ratio: f64,
     filler: Vec<u8>,
+    site: Option<SiteKeys>,
     client: u32,
     sequence: u64,
     rng: Pcg64,
 }
 
+/// Moves a share of a client's operations to the keys of its site.
+#[derive(Clone, Debug)]
+struct SiteKeys {
+    site: u64,
+    sites: u64,
+    keys: u64,
+    share: f64,
+    rng: Pcg64,
+}
+
+impl SiteKeys {
+    /// The site's key of about the same rank, so that a skew is preserved.
+    fn localize(&mut self, key: u64) -> u64 {
+        if self.rng.random::<f64>() >= self.share {
+            return key;
+        }
+        match key - key % self.sites + self.site {
+            local if local < self.keys => local,
+            beyond => beyond.checked_sub(self.sites).unwrap_or(key),
+        }
+    }
+}
+
 impl Operations {
+    /// Makes `share` of the operations use the keys of `site`, one of `sites`.
+    pub(crate) fn set_site(&mut self, workload: &Workload, site: usize, sites: usize, share: f64) {
+        self.site = Some(SiteKeys {
+            site: site as u64,
+            sites: sites as u64,
+            keys: workload.keys,
+            share,
+            rng: generator(workload.seed, Purpose::SiteKeys, self.client),
+        });
+    }
+
     /// Returns a write to the given key, for keys that must exist before they are read. Like every
     /// value of this client, the value is unique and has the workload's size.
     pub fn put(&mut self, key: u64) -> Operation {
@@ -135,7 +171,8 @@ impl Iterator for Operations {
     type Item = (Kind, Operation);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let key = kv::key(self.keys.draw(&mut self.rng));
+        let key = self.keys.draw(&mut self.rng);
+        let key = kv::key(self.site.as_mut().map_or(key, |site| site.localize(key)));
         // A share of 0 draws no random number, so that the other draws stay the same.
         if self.read_ratio > 0.0 && self.rng.random_bool(self.read_ratio) {
             self.sequence += 1;
@@ -220,12 +257,14 @@ impl Iterator for Schedule {
 }
 
 #[derive(Clone, Copy)]
-enum Purpose {
+pub(crate) enum Purpose {
     Operations = 1,
     Arrivals = 2,
+    Backoff = 3,
+    SiteKeys = 4,
 }
 
-fn generator(seed: u64, purpose: Purpose, worker: u32) -> Pcg64 {
+pub(crate) fn generator(seed: u64, purpose: Purpose, worker: u32) -> Pcg64 {
     // The seed is the state; worker and purpose choose the stream.
     Pcg64::new(u128::from(seed), u128::from(worker) << 8 | purpose as u128)
 }
@@ -347,5 +386,22 @@ mod tests {
         // An exponential's standard deviation is its mean.
         let ratio = variance.sqrt() / mean;
         assert!((0.9..1.1).contains(&ratio), "{ratio}");
+    }
+
+    #[test]
+    fn a_site_uses_its_own_keys_for_the_given_share() {
+        let workload = Workload {
+            keys: 10,
+            ..Workload::default()
+        };
+        let own = [2, 5, 8].map(kv::key);
+        // Of the remaining operations, three in ten hit these keys by chance.
+        for (share, expected) in [(1.0, 2_000..2_001), (0.5, 1_200..1_400), (0.0, 500..700)] {
+            let mut operations = workload.client(0).unwrap();
+            operations.set_site(&workload, 2, 3, share);
+            let is_own = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if own.contains(key));
+            let count = operations.take(2_000).filter(is_own).count();
+            assert!(expected.contains(&count), "{count} with {share}");
+        }
     }
 }

@@ -1,10 +1,10 @@
 //! Transfers between accounts at every node: the client's side of atomic commit.
 
-use crate::recorder::Outcome;
+use crate::{load::Participants, recorder::Outcome};
 use bytes::Bytes;
 use consensus_core::{
-    NodeId, Wire,
-    bank::{self, Operation, Update, refusal},
+    Wire,
+    bank::{self, Operation, refusal},
     kv::encode,
     service::Answer,
 };
@@ -13,23 +13,7 @@ use consensus_core::{
 /// of the `nodes` nodes is a participant that writes.
 #[must_use]
 pub fn transfer(nodes: u16, account: u64, age: u64, note: Bytes) -> Operation {
-    let taken = i64::from(nodes) - 1;
-    // A single node has no payee, but must still write.
-    let first = Update {
-        node: NodeId(1),
-        account,
-        delta: if nodes == 1 { 1 } else { -taken },
-    };
-    let others = (2..=nodes).map(|node| Update {
-        node: NodeId(node),
-        account,
-        delta: 1,
-    });
-    Operation::Transfer {
-        age,
-        updates: std::iter::once(first).chain(others).collect(),
-        note,
-    }
+    Participants::new(nodes, None).transfer(account, age, note)
 }
 
 /// The body of an operation.
@@ -69,7 +53,7 @@ pub fn is_interrupted(answer: &Answer) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use consensus_core::{Boot, contract::atomic_commit::Transaction};
+    use consensus_core::{Boot, NodeId, contract::atomic_commit::Transaction};
 
     #[test]
     fn a_transfer_creates_no_money_and_involves_everybody() {

@@ -1,17 +1,19 @@
 //! One client of the load: its identity and its next operation.
 
 use super::{
-    Load,
+    Caller, Load, Participants,
+    backoff::Backoff,
     store::{self, Accounts, Transaction},
 };
 use crate::{
     app::{bank, kv as app},
     recorder::{Kind, Outcome},
-    workload::{Operations, Workload, WorkloadError},
+    workload::{Operations, Purpose, Workload, WorkloadError, generator},
 };
 use bytes::Bytes;
 use consensus_core::{ClientId, Contract, Sequence, kv, service::Answer};
-use std::time::Duration;
+use net_quic::Session;
+use std::{panic::AssertUnwindSafe, time::Duration};
 
 /// One operation to send.
 pub struct Question {
@@ -31,7 +33,7 @@ pub struct Question {
 pub struct LoadClient {
     /// Its index among the clients.
     pub number: u32,
-    /// The client ID that it sends.
+    /// The client ID for calls to a given node. Its sessions have their own.
     pub id: ClientId,
     /// Overrides the timeout of the measured clients.
     pub timeout: Option<Duration>,
@@ -42,6 +44,10 @@ pub struct LoadClient {
     /// The priority of its next transfer under wait-die and wound-wait; lower wins. An abort leaves
     /// it unchanged, as both policies require to prevent starvation.
     pub(super) age: u64,
+    pub(super) backoff: Backoff,
+    /// Its session in each group. A session stays consistent if a call is abandoned at any point.
+    pub(super) sessions: AssertUnwindSafe<Vec<Option<Session>>>,
+    participants: Participants,
     contract: Contract,
     nodes: u16,
     shards: Option<u16>,
@@ -73,6 +79,9 @@ impl LoadClient {
             is_open: false,
             kind: Kind::Write,
             age: 1,
+            backoff: Backoff::new(generator(workload.seed, Purpose::Backoff, number)),
+            sessions: AssertUnwindSafe(Vec::new()),
+            participants: Participants::new(nodes, None),
             contract,
             nodes,
             shards,
@@ -160,7 +169,7 @@ impl LoadClient {
             },
             Contract::AtomicCommit => {
                 let (account, note) = split(operation);
-                let transfer = bank::transfer(self.nodes, account, self.age, note);
+                let transfer = self.participants.transfer(account, self.age, note);
                 Question {
                     kind: Kind::Write,
                     body: bank::body(&transfer),
@@ -223,5 +232,20 @@ impl<C> Load<C> {
     pub fn client(&self, number: u32) -> Result<LoadClient, WorkloadError> {
         let shards = self.groups.shards();
         LoadClient::new(number, self.contract, self.nodes, shards, &self.workload)
+    }
+}
+
+impl<C: Caller> Load<C> {
+    /// A client that follows the load's options.
+    pub(super) fn measured_client(&self, number: u32) -> Result<LoadClient, WorkloadError> {
+        let (mut client, options) = (self.client(number)?, self.caller.options());
+        client.participants = Participants::new(self.nodes, options.participants);
+        if let Some(site) = self.groups.site_of(number) {
+            let sites = self.groups.sites().len();
+            client
+                .operations
+                .set_site(&self.workload, site, sites, options.site_keys);
+        }
+        Ok(client)
     }
 }

@@ -1,9 +1,9 @@
-//! A cluster's groups: maps keys to groups, and groups to the node that clients call.
+//! A cluster's groups: maps keys to groups, and clients to sites.
 
-use super::{client::Question, router::Router};
-use crate::recorder::Kind;
+use super::{client::Question, compat::Routers};
 use consensus_core::{GroupId, NodeId, kv::Operation};
 use consensus_node_core::routing::{group_ids, place_of};
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
 /// A group's replica on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,30 +16,17 @@ pub struct Replica {
     pub from: Option<usize>,
 }
 
-/// The routers of the clients at one site, one for each group.
-///
-/// All start at the nearest node and follow its redirects, so the load generator needs no knowledge
-/// of the protocol. Reads have their own routers: a follower may serve them and redirect writes.
-struct SiteRouters {
-    nearest: NodeId,
-    reads: Vec<Router>,
-    writes: Vec<Router>,
-}
-
-impl SiteRouters {
-    fn all(&self) -> impl Iterator<Item = &Router> {
-        self.reads.iter().chain(&self.writes)
-    }
-}
-
 /// All groups. Each has a leader of its own.
 ///
 /// Every node serves all shards. With shards there is therefore one group, listed once per node, so
 /// that clients are spread over the nodes.
 pub struct Groups {
-    routers: Vec<Router>,
+    count: usize,
+    nodes: AtomicU16,
+    pub(super) routers: Routers,
     shards: Option<u16>,
-    sites: Vec<SiteRouters>,
+    /// The nearest node of each site.
+    sites: Vec<NodeId>,
     /// Clients with lower numbers are at a site. The others preload and verify data.
     located_clients: u32,
 }
@@ -48,7 +35,9 @@ impl Groups {
     /// Creates `groups` groups, each with a replica on all `nodes` nodes.
     pub fn new(groups: u32, nodes: u16) -> Self {
         Self {
-            routers: (0..groups).map(|_| Router::new(nodes)).collect(),
+            count: groups as usize,
+            nodes: nodes.into(),
+            routers: Routers::new((0..groups).map(|_| NodeId(1)), nodes),
             shards: None,
             sites: Vec::new(),
             located_clients: 0,
@@ -57,9 +46,10 @@ impl Groups {
 
     /// Creates `shards` shards on `nodes` nodes.
     pub fn of_shards(shards: u16, nodes: u16) -> Self {
-        let from = |node| Router::from(NodeId(node), nodes);
         Self {
-            routers: (1..=nodes).map(from).collect(),
+            count: nodes.into(),
+            nodes: nodes.into(),
+            routers: Routers::new((1..=nodes).map(NodeId), nodes),
             shards: Some(shards),
             sites: Vec::new(),
             located_clients: 0,
@@ -69,24 +59,15 @@ impl Groups {
     /// Spreads `clients` clients evenly over sites, given the nearest node of each site.
     #[must_use]
     pub fn with_sites(mut self, nearest: &[NodeId], clients: u32) -> Self {
-        let routers = |node| {
-            (0..self.count())
-                .map(|_| Router::from(node, self.nodes()))
-                .collect()
-        };
-        let sites = nearest.iter().map(|node| SiteRouters {
-            nearest: *node,
-            reads: routers(*node),
-            writes: routers(*node),
-        });
-        self.sites = sites.collect();
+        self.sites = nearest.to_vec();
+        self.routers.set_sites(nearest);
         self.located_clients = clients;
         self
     }
 
     /// The nearest node of each site. Empty if clients have no location.
     pub fn sites(&self) -> impl ExactSizeIterator<Item = NodeId> {
-        self.sites.iter().map(|site| site.nearest)
+        self.sites.iter().copied()
     }
 
     /// The index of a client's site, if it has one.
@@ -95,22 +76,11 @@ impl Groups {
         site.filter(|_| client < self.located_clients)
     }
 
-    /// The replica to which a client sends an operation now, and the router that chose it.
-    pub fn route(&self, client: u32, group: usize, kind: Kind) -> (Replica, &Router) {
-        let from = self.site_of(client);
-        let router = match (from, kind) {
-            (None, _) => self.router(group),
-            (Some(site), Kind::Read) => &self.sites[site].reads[group],
-            (Some(site), Kind::Write) => &self.sites[site].writes[group],
-        };
-        let node = router.preferred();
-        (Replica { group, node, from }, router)
-    }
-
-    /// Directs the clients of every site to their nearest node again, after a fault has ended.
-    pub fn return_to_nearest(&self) {
-        for site in &self.sites {
-            site.all().for_each(|router| router.prefer(site.nearest));
+    /// The node that a client calls first, if it has a preference.
+    pub(super) fn nearest(&self, client: u32, group: usize) -> Option<NodeId> {
+        match self.site_of(client) {
+            Some(site) => Some(self.sites[site]),
+            None => self.shards.map(|_| NodeId(group as u16 + 1)),
         }
     }
 
@@ -124,7 +94,7 @@ impl Groups {
 
     /// The number of groups.
     pub fn count(&self) -> usize {
-        self.routers.len()
+        self.count
     }
 
     /// The shards, if there are any.
@@ -134,31 +104,13 @@ impl Groups {
 
     /// Returns the number of nodes.
     pub fn nodes(&self) -> u16 {
-        self.routers[0].nodes()
+        self.nodes.load(Relaxed)
     }
 
     /// Sets the number of nodes.
     pub fn grow(&self, nodes: u16) {
-        let of_sites = self.sites.iter().flat_map(SiteRouters::all);
-        self.routers
-            .iter()
-            .chain(of_sites)
-            .for_each(|router| router.grow(nodes));
-    }
-
-    /// Returns the router that selects a node for the group's clients.
-    pub fn router(&self, group: usize) -> &Router {
-        &self.routers[group]
-    }
-
-    /// The replica to call now.
-    pub fn preferred(&self, group: usize) -> Replica {
-        let node = self.router(group).preferred();
-        Replica {
-            group,
-            node,
-            from: None,
-        }
+        self.nodes.fetch_max(nodes, Relaxed);
+        self.routers.grow(nodes);
     }
 
     /// The group that owns an operation's key. Operations without a key go to the first group.
@@ -211,22 +163,9 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_moves_only_the_writes_of_one_site() {
-        let groups = Groups::new(1, 3).with_sites(&[NodeId(2), NodeId(3)], 4);
-        let nodes = |kind| [0, 1, 2, 3, 4].map(|client| groups.route(client, 0, kind).0.node.0);
-        assert_eq!(nodes(Kind::Write), [2, 3, 2, 3, 1]);
-        let (replica, router) = groups.route(1, 0, Kind::Write);
-        router.redirected(replica.node, Some(NodeId(1)));
-        assert_eq!(nodes(Kind::Write), [2, 1, 2, 1, 1]);
-        assert_eq!(nodes(Kind::Read), [2, 3, 2, 3, 1]);
-        groups.return_to_nearest();
-        assert_eq!(nodes(Kind::Write), [2, 3, 2, 3, 1]);
-    }
-
-    #[test]
     fn clients_of_shards_are_spread_over_the_nodes() {
         let groups = Groups::of_shards(4, 3);
-        let node = |client| groups.preferred(groups.of(client, None)).node.0;
+        let node = |client| groups.nearest(client, groups.of(client, None)).unwrap().0;
         assert_eq!([0, 1, 2, 3].map(node), [1, 2, 3, 1]);
         assert_eq!((groups.parts(), groups.ids()), (4, vec![GroupId(0); 3]));
     }

@@ -11,6 +11,7 @@ const LATE: u8 = 0;
 const WRITE: u8 = 1;
 const READ: u8 = 2;
 const EMPTY_READ: u8 = 3;
+const RETRIED: u8 = 4;
 const OUTCOMES: [Outcome; 5] = [
     Outcome::Done,
     Outcome::Failed,
@@ -24,6 +25,8 @@ const OUTCOMES: [Outcome; 5] = [
 pub(super) enum Event {
     /// A free client started an operation late.
     Late { intended: Duration, by: Duration },
+    /// An attempt was aborted, and its operation continues.
+    Retried { at: Duration },
     /// An operation ended. `is_empty`: it was a read that found no value.
     Ended { sample: Sample, is_empty: bool },
 }
@@ -32,6 +35,7 @@ pub(super) enum Event {
 pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
     let (tag, times, outcome) = match event {
         Event::Late { intended, by } => (LATE, [intended, by, Duration::ZERO], Outcome::Done),
+        Event::Retried { at } => (RETRIED, [at; 3], Outcome::Aborted),
         Event::Ended { sample, is_empty } => {
             let tag = match sample.kind {
                 Kind::Write => WRITE,
@@ -73,6 +77,7 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
                     },
                 ));
             }
+            RETRIED => return Some((client, Event::Retried { at: ended })),
             WRITE => Kind::Write,
             READ | EMPTY_READ => Kind::Read,
             _ => return None,
@@ -112,6 +117,7 @@ mod tests {
                 let intended = ms(u64::from(client) * 7);
                 records.issue(client, intended);
                 records.late(client, intended, ms(1));
+                records.retried(client, intended);
                 let kind = [Kind::Read, Kind::Write][client as usize % 2];
                 let begun = Begun {
                     client,
@@ -132,9 +138,10 @@ mod tests {
             (
                 records.recorder().measured(),
                 records.breakdown().fairness(10),
+                records.retries(),
             )
         });
-        assert!(local.0.counts.done > 0);
+        assert!(local.0.counts.done > 0 && local.2 == 8);
         assert_eq!(local, replayed);
     }
 }

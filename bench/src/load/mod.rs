@@ -1,36 +1,42 @@
 //! Load generator: the clients, their operations, their schedule and their records.
 
 mod attempt;
+mod backoff;
 mod client;
 mod closed;
+mod compat;
 pub mod connected;
+mod connections;
 mod groups;
 mod journal;
 mod observe;
 mod open;
+mod options;
 mod outage;
 mod preload;
 mod probe;
 mod records;
 mod refusals;
 mod reread;
-mod router;
 mod store;
 
 pub use crate::recorder::breakdown::Breakdown;
-pub use attempt::{Caller, Connections};
+pub use attempt::{Caller, Request};
 pub use client::{LoadClient, Question};
+#[allow(deprecated)]
+pub use compat::Router;
+pub use connections::Connections;
 pub use consensus_node_core::routing::{group_ids, place_of};
 pub use groups::{Groups, Replica};
 pub use observe::{observe, read_all, unobserved};
 pub use open::Backlog;
-pub use outage::{Away, Outages};
+pub use options::{LoadOptions, Participants};
+pub use outage::{Away, Outages, Traffic};
 pub use preload::{fill, is_needed, trial};
 pub use probe::{probe, serves};
 pub use records::{Begun, ClientRecords, RecordShards, Transfers};
 pub use refusals::Refusals;
 pub use reread::read_written;
-pub use router::Router;
 pub use store::Transaction;
 
 use crate::{recorder::Window, workload::Workload};
@@ -61,7 +67,7 @@ pub struct Load<C> {
     pub slack: Duration,
     /// Sends calls to the nodes.
     pub caller: C,
-    /// The groups, and the node that each group's clients currently call.
+    /// The groups, and the sites of the clients.
     pub groups: Groups,
     /// Results of the operations.
     pub records: RecordShards,
@@ -85,7 +91,10 @@ impl Load<Connections> {
 
     /// Like [`connect`](Self::connect), for some of the sites.
     async fn connect_sites(&self, is_wanted: impl Fn(usize) -> bool) {
-        let nodes = (0..self.groups.count()).map(|group| self.groups.preferred(group).node);
+        // The leaders of the groups are spread over the nodes, starting with node 1.
+        let nodes = (1..=self.groups.nodes())
+            .map(NodeId)
+            .take(self.groups.count());
         let mut routes = BTreeSet::new();
         for node in nodes {
             routes.insert((None, node));
@@ -114,7 +123,7 @@ impl Load<Connections> {
 /// # Errors
 /// When the workload is invalid.
 pub async fn clients<C: Caller>(load: &Arc<Load<C>>) -> anyhow::Result<Vec<LoadClient>> {
-    let clients = (0..load.clients).map(|number| load.client(number));
+    let clients = (0..load.clients).map(|number| load.measured_client(number));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     match load.groups.count() {
         1 if load.groups.sites().len() == 0 => Ok(clients),
@@ -132,7 +141,7 @@ pub async fn clients_at(
 ) -> anyhow::Result<Vec<LoadClient>> {
     load.connect_sites(|other| other == site).await;
     let numbers = (0..load.clients).filter(|number| load.groups.site_of(*number) == Some(site));
-    let clients = numbers.map(|number| load.client(number));
+    let clients = numbers.map(|number| load.measured_client(number));
     Ok(open::open_all(load, clients.collect::<Result<_, _>>()?).await)
 }
 

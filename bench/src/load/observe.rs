@@ -35,7 +35,7 @@ pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
         // The same distribution as that of the load.
         let number = client.next_number();
         let question = client.read(number);
-        load.read(&client, &question).await;
+        load.read(&mut client, &question).await;
         sleep(READ_INTERVAL).await;
     }
 }
@@ -162,7 +162,7 @@ impl<C: Caller> Load<C> {
     }
 
     /// Reads accounts, and records that for the checker only.
-    async fn read(&self, client: &LoadClient, question: &Question) -> Outcome {
+    async fn read(&self, client: &mut LoadClient, question: &Question) -> Outcome {
         let group = self.groups.of(client.number, None);
         let (started, body) = (self.now(), question.body.clone());
         let (outcome, response) = self

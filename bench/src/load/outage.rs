@@ -1,5 +1,6 @@
 //! Length of the outage after each fault.
 
+use crate::recorder::Kind;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -20,9 +21,12 @@ const NO_BREAK: Duration = Duration::from_millis(10);
 /// Outages are measured as the clients experience them. A probe at a surviving node may succeed
 /// while all measured clients still wait for a dead node; the outage then lasts until one of them
 /// is served.
+///
+/// Only a write proves that the nodes have recovered. A leader without a quorum serves reads until
+/// its lease expires, so the outage of reads may begin later than that of writes.
 pub struct Outages {
     faults: usize,
-    outages: Mutex<Vec<Outage>>,
+    outages: Mutex<Vec<Fault>>,
 }
 
 /// A period of unavailability after a fault.
@@ -34,10 +38,36 @@ pub struct Away {
     pub lasted: Duration,
 }
 
-#[derive(Clone, Default)]
-struct Outage {
+/// The operations of one kind from one site.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Traffic {
+    /// The index of the site, or `None` for all clients.
+    pub site: Option<usize>,
+    /// Reads or writes.
+    pub kind: Kind,
+}
+
+impl Traffic {
+    const WRITES: Self = Self::new(None, Kind::Write);
+    const READS: Self = Self::new(None, Kind::Read);
+
+    /// The operations of this kind from `site`, or from all clients.
+    #[must_use]
+    pub const fn new(site: Option<usize>, kind: Kind) -> Self {
+        Self { site, kind }
+    }
+}
+
+/// The observations after one fault.
+#[derive(Clone)]
+struct Fault {
     moments: Moments,
-    groups: Vec<Service>,
+    /// The writes of all clients, together with the probes.
+    writes: Vec<Service>,
+    has_client_writes: bool,
+    /// Every other traffic that has occurred.
+    others: Vec<(Traffic, Vec<Service>)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -95,9 +125,19 @@ impl Service {
         self.clients_resumed = is_done;
     }
 
+    fn resume(&mut self, at: Duration) {
+        self.back = Some(self.back.map_or(at, |back| back.min(at)));
+    }
+
+    fn undone(&mut self, started: Duration, ended: Duration) {
+        self.undone = self.undone.max(Some(started));
+        self.given_up = self.given_up.max(Some(ended));
+        self.asked = Some(self.asked.map_or(started, |asked| asked.min(started)));
+    }
+
     fn done(&mut self, fault: Moments, started: Duration, ended: Duration) {
         if fault.struck.is_some_and(|struck| started >= struck) {
-            self.back = Some(self.back.map_or(ended, |back| back.min(ended)));
+            self.resume(ended);
         }
         let Some(began) = fault.began else { return };
         // After service has resumed, further gaps belong to the next fault.
@@ -127,39 +167,108 @@ impl Service {
     }
 }
 
-impl Outage {
-    /// Whether the outage still lasted when the run ended.
-    fn is_open(&self) -> bool {
-        let Moments { began, next, .. } = self.moments;
-        self.groups.iter().any(|group| match began {
-            None => group.back.is_none(),
-            Some(_) if group.back.is_some() => next.is_none() && group.undone > Some(group.last),
-            // The fault may have taken effect after the clients had stopped.
-            Some(began) => group.given_up > Some(group.last.max(began)),
-        })
+impl Fault {
+    /// The state of each group for this traffic, if there was any.
+    fn groups(&self, traffic: Traffic) -> Option<&[Service]> {
+        if traffic == Traffic::WRITES {
+            return Some(&self.writes);
+        }
+        let (_, groups) = self.others.iter().find(|(other, _)| *other == traffic)?;
+        Some(groups)
     }
 
-    fn away(&self) -> Option<Away> {
-        let struck = self.moments.struck.filter(|_| !self.is_open())?;
-        let groups = self.groups.iter();
-        if self.moments.began.is_some() {
-            let longest = groups.map(|group| group.longest);
-            return longest.max_by_key(|away| away.lasted);
+    fn groups_mut(&mut self, traffic: Traffic) -> &mut [Service] {
+        if traffic == Traffic::WRITES {
+            self.has_client_writes = true;
+            return &mut self.writes;
         }
-        let back = groups.filter_map(Service::back_for_clients).max()?;
-        Some(Away {
-            since: struck,
-            lasted: back.saturating_sub(struck),
-        })
+        let index = self.others.iter().position(|(other, _)| *other == traffic);
+        let index = index.unwrap_or_else(|| {
+            self.others
+                .push((traffic, vec![Service::default(); self.writes.len()]));
+            self.others.len() - 1
+        });
+        &mut self.others[index].1
     }
+
+    fn record(
+        &mut self,
+        traffic: Traffic,
+        group: usize,
+        (started, ended): (Duration, Duration),
+        is_done: bool,
+    ) {
+        let (mut moments, recovered) = (self.moments, self.writes[group].back);
+        if traffic.kind == Kind::Read && moments.began.is_none() {
+            // Until the nodes have recovered, any fault may have a delayed effect on reads.
+            (moments.began, moments.next) = (moments.struck, recovered);
+        }
+        let service = &mut self.groups_mut(traffic)[group];
+        // From then on, the outage lasts only while this traffic is waiting.
+        if let Some(recovered) = recovered {
+            service.resume(recovered);
+        }
+        match is_done {
+            true => service.done(moments, started, ended),
+            false => service.undone(started, ended),
+        }
+        service.client_waited(started, ended, is_done);
+    }
+
+    /// The outage of one group, which committed a write again at `recovered`. `None` if it still
+    /// lasted when the run ended.
+    fn group_away(&self, group: &Service, recovered: Option<Duration>) -> Option<Away> {
+        let Moments {
+            began,
+            struck,
+            next,
+        } = self.moments;
+        let (since, back) = (struck?, group.back_for_clients().or(recovered));
+        let has_failed_last = group.undone > Some(group.last);
+        let is_open = match began {
+            None => recovered.is_none() && has_failed_last,
+            Some(_) if back.is_some() => next.is_none() && has_failed_last,
+            // The fault may have taken effect after the clients had stopped.
+            Some(began) => group.given_up > Some(group.last.max(began)),
+        };
+        if is_open || began.is_some() {
+            return (!is_open).then_some(group.longest);
+        }
+        let lasted = back?.saturating_sub(since);
+        Some(longer(group.longest, Away { since, lasted }))
+    }
+
+    fn away(&self, traffic: Traffic) -> Option<Away> {
+        let groups = self.groups(traffic)?;
+        // The nodes serve other sites, but every operation of this one has failed since.
+        if let ([only], Some(_)) = (groups, traffic.site)
+            && only.clients_waited.is_some()
+            && !only.clients_resumed
+        {
+            return None;
+        }
+        groups
+            .iter()
+            .zip(&self.writes)
+            .try_fold(Away::default(), |longest, (group, writes)| {
+                Some(longer(longest, self.group_away(group, writes.back)?))
+            })
+    }
+}
+
+/// The longer outage, or the second of two equal ones.
+fn longer(first: Away, second: Away) -> Away {
+    std::cmp::max_by_key(first, second, |away| away.lasted)
 }
 
 impl Outages {
     /// No fault has taken effect yet.
     pub fn new(faults: usize, groups: usize) -> Self {
-        let outage = Outage {
-            groups: vec![Service::default(); groups],
-            ..Outage::default()
+        let outage = Fault {
+            moments: Moments::default(),
+            writes: vec![Service::default(); groups],
+            has_client_writes: false,
+            others: Vec::new(),
         };
         Self {
             faults,
@@ -167,7 +276,7 @@ impl Outages {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Outage>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Fault>> {
         self.outages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -193,39 +302,44 @@ impl Outages {
         outages[fault].moments.struck = Some(at);
     }
 
-    /// A group has completed an operation of a measured client.
-    pub fn done(&self, group: usize, started: Duration, ended: Duration) {
-        for outage in self.lock().iter_mut() {
-            let service = &mut outage.groups[group];
-            service.done(outage.moments, started, ended);
-            service.client_waited(started, ended, true);
+    /// Records the start and the end of a measured client's operation.
+    pub(super) fn record(
+        &self,
+        traffic: Traffic,
+        group: usize,
+        times: (Duration, Duration),
+        is_done: bool,
+    ) {
+        for fault in self.lock().iter_mut() {
+            fault.record(Traffic::new(None, traffic.kind), group, times, is_done);
+            if traffic.site.is_some() {
+                fault.record(traffic, group, times, is_done);
+            }
         }
+    }
+
+    /// A group has completed a write of a measured client.
+    pub fn done(&self, group: usize, started: Duration, ended: Duration) {
+        self.record(Traffic::WRITES, group, (started, ended), true);
     }
 
     /// A group has completed a probe.
     pub fn probed(&self, group: usize, started: Duration, ended: Duration) {
         for outage in self.lock().iter_mut() {
-            outage.groups[group].done(outage.moments, started, ended);
+            outage.writes[group].done(outage.moments, started, ended);
         }
     }
 
-    /// Records that a client gave up an operation, or that a coordinator aborted it because other
+    /// Records that a client gave up a write, or that a coordinator aborted it because other
     /// nodes did not respond.
     pub fn undone(&self, group: usize, started: Duration, ended: Duration) {
-        for outage in self.lock().iter_mut() {
-            let service = &mut outage.groups[group];
-            service.undone = service.undone.max(Some(started));
-            service.given_up = service.given_up.max(Some(ended));
-            let asked = service.asked.map_or(started, |asked| asked.min(started));
-            service.asked = Some(asked);
-            service.client_waited(started, ended, false);
-        }
+        self.record(Traffic::WRITES, group, (started, ended), false);
     }
 
     /// The groups that have not served since a fault.
     pub fn waiting(&self, fault: usize) -> Vec<usize> {
         let outages = self.lock();
-        let groups = outages[fault].groups.iter().enumerate();
+        let groups = outages[fault].writes.iter().enumerate();
         let waiting = groups.filter(|(_, service)| service.back.is_none());
         waiting.map(|(group, _)| group).collect()
     }
@@ -233,28 +347,59 @@ impl Outages {
     /// Whether service has come back since a fault.
     pub fn is_back(&self, fault: usize) -> bool {
         let outages = self.lock();
-        let mut groups = outages[fault].groups.iter();
+        let mut groups = outages[fault].writes.iter();
         groups.all(|service| service.back.is_some())
     }
 
-    /// The outage that a fault caused; `None` if it had not ended by the end of the run.
+    /// The longer of the outages of writes and reads that a fault caused; `None` if either had not
+    /// ended by the end of the run.
     pub fn away(&self, fault: usize) -> Option<Away> {
-        self.lock()[fault].away()
+        let fault = &self.lock()[fault];
+        let writes = fault.away(Traffic::WRITES)?;
+        match fault.groups(Traffic::READS) {
+            Some(_) => Some(longer(fault.away(Traffic::READS)?, writes)),
+            None => Some(writes),
+        }
+    }
+
+    /// Whether the fault took effect, and the clients sent such operations.
+    pub fn is_measured(&self, fault: usize, traffic: Traffic) -> bool {
+        let fault = &self.lock()[fault];
+        fault.moments.struck.is_some()
+            && match traffic {
+                Traffic::WRITES => fault.has_client_writes,
+                _ => fault.groups(traffic).is_some(),
+            }
+    }
+
+    /// The outage of some of the operations; `None` if it had not ended by the end of the run, or
+    /// was not [measured](Self::is_measured).
+    pub fn of_traffic(&self, fault: usize, traffic: Traffic) -> Option<Away> {
+        self.lock()[fault].away(traffic)
+    }
+
+    /// The time from a fault until every group had committed a new write. `None` if one never did,
+    /// and for a fault with delayed effect.
+    pub fn nodes_recovered(&self, fault: usize) -> Option<Duration> {
+        let Fault {
+            moments, writes, ..
+        } = &self.lock()[fault];
+        let struck = moments.struck.filter(|_| moments.began.is_none())?;
+        let back = writes
+            .iter()
+            .try_fold(struck, |last, group| Some(last.max(group.back?)))?;
+        Some(back - struck)
     }
 
     /// How long after a fault the nodes served again, if the measured clients took noticeably longer.
     pub fn served_earlier(&self, fault: usize) -> Option<Duration> {
-        let outages = self.lock();
-        let outage = Some(&outages[fault]).filter(|outage| outage.moments.began.is_none())?;
-        let away = outage.away()?;
-        let back = outage.groups.iter().filter_map(|group| group.back).max()?;
-        let served = back.saturating_sub(away.since);
-        (served + NO_BREAK < away.lasted).then_some(served)
+        let served = self.nodes_recovered(fault)?;
+        (served + NO_BREAK < self.away(fault)?.lasted).then_some(served)
     }
 }
 
 /// Records the start of a new fault as the `next` of all earlier ones.
-fn follows(outages: &mut [Outage], at: Duration) {
+fn follows(outages: &mut [Fault], at: Duration) {
     let moments = outages.iter_mut().map(|outage| &mut outage.moments);
     for earlier in moments.filter(|moments| moments.struck.is_some()) {
         earlier.next.get_or_insert(at);
@@ -400,5 +545,51 @@ mod tests {
         outages.done(0, ms(500), ms(540));
         assert_eq!(lasted(&outages, 0), Some(ms(19)));
         assert_eq!(lasted(&outages, 1), Some(ms(500)));
+    }
+
+    #[test]
+    fn a_lease_read_ends_no_outage() {
+        let outages = Outages::new(1, 1);
+        let read = |started, ended, is_done| {
+            outages.record(Traffic::READS, 0, (ms(started), ms(ended)), is_done)
+        };
+        let reads = || {
+            outages
+                .of_traffic(0, Traffic::READS)
+                .map(|away| away.lasted)
+        };
+        outages.struck(0, ms(100));
+        read(110, 111, true);
+        assert!(!outages.is_back(0) && !outages.is_measured(0, Traffic::WRITES));
+        // The lease has expired.
+        read(900, 1_900, false);
+        assert_eq!((lasted(&outages, 0), reads()), (None, None));
+        outages.done(0, ms(2_000), ms(2_100));
+        read(1_900, 2_100, true);
+        // A later stall has another cause.
+        read(2_200, 9_000, true);
+        assert_eq!(
+            (lasted(&outages, 0), reads()),
+            (Some(ms(2_000)), Some(ms(1_200)))
+        );
+    }
+
+    #[test]
+    fn each_site_has_its_own_outage() {
+        let outages = Outages::new(1, 1);
+        let sites = [0, 1, 2].map(|site| Traffic::new(Some(site), Kind::Write));
+        outages.struck(0, ms(100));
+        for (site, started, ended, is_done) in [
+            (0, 101, 115, true),
+            (1, 99, 320, false),
+            (1, 320, 350, true),
+            (2, 99, 1_099, false),
+        ] {
+            outages.record(sites[site], 0, (ms(started), ms(ended)), is_done);
+        }
+        let of_sites = sites.map(|site| outages.of_traffic(0, site).map(|away| away.lasted));
+        assert_eq!(of_sites, [Some(ms(15)), Some(ms(250)), None]);
+        assert_eq!(outages.nodes_recovered(0), Some(ms(15)));
+        assert!(!outages.is_measured(0, Traffic::READS));
     }
 }

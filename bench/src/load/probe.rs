@@ -4,7 +4,7 @@
 use super::{Load, attempt::Caller, client::LoadClient, groups::Replica};
 use crate::{recorder::Outcome, workload::Workload};
 use bytes::Bytes;
-use consensus_core::{NodeId, Sequence};
+use consensus_core::{Contract, NodeId, Sequence, service::Answer};
 use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
@@ -49,20 +49,25 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
     // Probes in flight are abandoned.
 }
 
-/// Whether the cluster is serving: in every group and shard, the node that clients call completes
-/// an operation.
+/// Whether the cluster is serving: in every group and shard, some node completes an operation.
 pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
     let mut parts = JoinSet::new();
     for part in 0..load.groups.parts() {
         let load = Arc::clone(load);
         parts.spawn(async move {
             let group = load.groups.serving(part);
-            let replica = load.groups.preferred(group);
-            let served = once(&load, replica, part, SERVE_TIMEOUT + load.slack).await;
-            if !served {
-                load.groups.router(group).away_from(replica.node);
+            // One node at a time, because their probes would contend.
+            for node in (1..=load.groups.nodes()).map(NodeId) {
+                let replica = Replica {
+                    group,
+                    node,
+                    from: None,
+                };
+                if once(&load, replica, part, SERVE_TIMEOUT + load.slack).await {
+                    return true;
+                }
             }
-            served
+            false
         });
     }
     parts.join_all().await.into_iter().all(|served| served)
@@ -85,11 +90,17 @@ async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, within: 
     let (caller, id) = (&load.caller, client.id);
     if client.keeps_session() {
         let opening = caller.call(replica, id, Sequence(0), Bytes::new(), within);
-        if opening.await.is_err() {
-            return false;
+        let is_open = matches!(opening.await, Ok(Answer::Done(_)));
+        // A log commits an entry to open a session. A second commit would prolong the outage.
+        if !is_open || load.contract == Contract::ReplicatedLog {
+            return is_open;
         }
     }
-    let question = client.probe(part);
+    let question = match load.contract {
+        // Proposers that shared a key would duel.
+        Contract::Register => client.write_to(u64::MAX - u64::from(replica.node.0)),
+        _ => client.probe(part),
+    };
     let asked = caller.call(replica, id, client.sequence(), question.body, within);
     let response = asked.await;
     response.is_ok_and(|response| client.outcome(&response) == Outcome::Done)

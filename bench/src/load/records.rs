@@ -53,6 +53,7 @@ pub struct ClientRecords {
     transfers: Transfers,
     /// Measured reads that returned no value.
     found_nothing: u64,
+    retries: u64,
     history: Option<Vec<Entry>>,
     /// The history of transactions on shards.
     transactions: Option<Vec<serializable::Entry>>,
@@ -67,6 +68,7 @@ impl ClientRecords {
             breakdown: Breakdown::new(window, 0),
             transfers: Transfers::default(),
             found_nothing: 0,
+            retries: 0,
             history: check.then(Vec::new),
             transactions: check.then(Vec::new),
             journal: None,
@@ -91,6 +93,16 @@ impl ClientRecords {
     /// Measured reads that found no value.
     pub const fn found_nothing(&self) -> u64 {
         self.found_nothing
+    }
+
+    /// Attempts that were aborted within the measured time without ending their operation.
+    pub const fn retries(&self) -> u64 {
+        self.retries
+    }
+
+    /// The number of measured operations of an open loop that had to wait for a free client.
+    pub fn queued(&self) -> u64 {
+        self.recorder.queued()
     }
 
     /// The history, if it was recorded.
@@ -143,6 +155,10 @@ impl ClientRecords {
         }
         let (sample, is_empty) = match event {
             Event::Late { intended, by } => return self.recorder.late(intended, by),
+            Event::Retried { at } => {
+                self.retries += u64::from(self.recorder.window().contains(at));
+                return;
+            }
             Event::Ended { sample, is_empty } => (sample, is_empty),
         };
         self.recorder.record(&sample);
@@ -256,6 +272,11 @@ impl RecordShards {
             .record(client, Event::Late { intended, by });
     }
 
+    /// Records an aborted attempt of an operation that continues.
+    pub(super) fn retried(&self, client: u32, at: Duration) {
+        self.shard(client).record(client, Event::Retried { at });
+    }
+
     /// Records the end of an operation. `result` is its response, if it completed.
     pub fn end(
         &self,
@@ -363,6 +384,7 @@ impl RecordShards {
                 add(all.transfers.accounts.entry(account).or_default(), effects);
             }
             all.found_nothing += records.found_nothing;
+            all.retries += records.retries;
             if let (Some(all), Some(more)) = (&mut all.history, records.history) {
                 all.extend(more);
             }

@@ -1,12 +1,7 @@
 //! Reads every written key once after the load, for the linearizability checker. Otherwise a
 //! write-only history could not reveal a lost write. These reads are not measured.
 
-use super::{
-    Load,
-    attempt::{Caller, TRIES},
-    client::LoadClient,
-    preload::max_in_flight,
-};
+use super::{Load, attempt::Caller, client::LoadClient, preload::max_in_flight};
 use crate::recorder::Outcome;
 use bytes::Bytes;
 use std::{
@@ -28,6 +23,8 @@ const READERS: u32 = 128;
 /// Timeout for one attempt, in addition to the slack of the links. The read is then retried,
 /// possibly at another node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a log, where no other node could serve the read sooner.
+const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause before a retry.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
@@ -69,8 +66,12 @@ pub async fn read_written<C: Caller>(
     let side_by_side = side_by_side.min(max_in_flight(load.workload.payload));
     for reader in 0..side_by_side.min(count) {
         let mut client = load.client(READER - reader as u32)?;
-        let tries = if client.keeps_session() { TRIES } else { 1 };
-        let timeout = tries * ATTEMPT_TIMEOUT + load.slack;
+        let timeout = load.slack
+            + if client.keeps_session() {
+                LOG_TIMEOUT
+            } else {
+                ATTEMPT_TIMEOUT
+            };
         client.timeout = Some(timeout.max(load.window.timeout));
         let (load, reading) = (Arc::clone(load), Arc::clone(&reading));
         readers.spawn(async move {

@@ -12,6 +12,8 @@ pub struct Breakdown {
     completed: Vec<u64>,
     /// One bit for each measured millisecond: whether an operation completed in it.
     active_ms: Vec<u64>,
+    /// Operations that completed in each [`STEP`](Self::STEP) of the measured time.
+    steps: Vec<u64>,
     /// Client `i` is at site `i % sites.len()`.
     sites: Vec<SiteTimes>,
 }
@@ -23,6 +25,9 @@ struct SiteTimes {
 }
 
 impl Breakdown {
+    /// The resolution of [`progress`](Self::progress).
+    pub const STEP: Duration = Duration::from_millis(50);
+
     /// An empty record for clients that are spread over `sites` sites, or have no location if zero.
     pub(crate) fn new(window: Window, sites: usize) -> Self {
         let site = |_| SiteTimes {
@@ -33,6 +38,7 @@ impl Breakdown {
             window,
             completed: Vec::new(),
             active_ms: vec![0; window.measured.as_millis() as usize / 64 + 1],
+            steps: vec![0; (window.measured.as_millis() / Self::STEP.as_millis()) as usize],
             sites: (0..sites).map(site).collect(),
         }
     }
@@ -47,6 +53,9 @@ impl Breakdown {
             self.completed[client] += 1;
             let ms = self.window.clamp(sample.ended).as_millis() as usize;
             self.active_ms[ms / 64] |= 1 << (ms % 64);
+            if let Some(step) = self.steps.get_mut(ms / Self::STEP.as_millis() as usize) {
+                *step += 1;
+            }
         }
         if let Some((response, site)) = response.zip(client.checked_rem(self.sites.len())) {
             match sample.kind {
@@ -66,10 +75,19 @@ impl Breakdown {
         for (ours, theirs) in self.active_ms.iter_mut().zip(&other.active_ms) {
             *ours |= theirs;
         }
+        for (ours, theirs) in self.steps.iter_mut().zip(&other.steps) {
+            *ours += theirs;
+        }
         for (ours, theirs) in self.sites.iter_mut().zip(&other.sites) {
             ours.reads.merge(&theirs.reads);
             ours.writes.merge(&theirs.writes);
         }
+    }
+
+    /// The operations that completed in each whole [`STEP`](Self::STEP) of the measured time.
+    #[must_use]
+    pub fn progress(&self) -> &[u64] {
+        &self.steps
     }
 
     /// The longest part of the measured time in which no operation completed, to a millisecond.
@@ -164,5 +182,15 @@ mod tests {
         };
         assert_eq!(max(&sites[0]), [Some(3_000), Some(3_000), Some(1_000)]);
         assert_eq!(max(&sites[1]), [Some(2_000), None, Some(2_000)]);
+    }
+
+    #[test]
+    fn progress_shows_an_outage_of_200_ms() {
+        let ends = (100..1_100).filter(|ms| !(220..420).contains(ms));
+        let operations: Vec<_> = ends.map(|ms| (0, ms, Outcome::Done)).collect();
+        assert_eq!(
+            recorded(0, &operations).progress()[..8],
+            [50, 50, 20, 0, 0, 0, 30, 50]
+        );
     }
 }

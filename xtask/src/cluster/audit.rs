@@ -1,16 +1,16 @@
 //! Atomicity check: verifies that every transfer was applied at all of its nodes or at none, by
 //! comparing the nodes' accounts after the clients have finished.
 //!
-//! Every transfer changes one account on every node: node 1 pays one unit to each of the others. An
-//! account's balance therefore shows how many transfers a node has applied to it. A node may lack
-//! only the transfers about which it is in doubt.
+//! Every transfer changes one account on its participants: the first pays one unit to each of the
+//! others. An account's balance therefore shows how many transfers a node has applied to it. A node
+//! may lack only the transfers about which it is in doubt.
 //!
 //! While a node is down or partitioned, others may have to stay in doubt. Once all are healthy,
 //! every transaction must be resolved.
 
 use super::{fault::Schedule, load::Transfers, nodes::Nodes, plan::Plan};
 use crate::algorithms::Catalogue;
-use bench::{app::bank::body, report::model::CheckReport};
+use bench::{app::bank::body, load::Participants, report::model::CheckReport};
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire,
     bank::{Operation, Outcome, Update},
@@ -51,6 +51,8 @@ pub(super) struct Audit {
     silent: Vec<NodeId>,
     /// The time that transactions were given to finish. `None` if a fault may have blocked them.
     had: Option<Duration>,
+    /// The number of nodes that a transfer touches; `None` for all.
+    participants: Option<u16>,
 }
 
 impl Audit {
@@ -81,6 +83,7 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
     loop {
         let mut audit = Audit {
             had,
+            participants: plan.participants,
             ..Audit::default()
         };
         for node in nodes.alive().into_iter().filter(|n| n.0 <= plan.nodes) {
@@ -133,7 +136,7 @@ pub(super) fn needed(plan: &Plan, catalogue: Catalogue, members: u16) -> usize {
         // Each shard is a replicated log, so unlike transactions between nodes, a majority is
         // enough.
         Some(_) => majority(members.into()),
-        None => catalogue.needed(&plan.name, &plan.options, members),
+        None => catalogue.needed(&plan.name, &plan.node_options(), members),
     }
 }
 
@@ -173,13 +176,15 @@ impl Holdings {
         holdings
     }
 
-    /// Converts money to transfers: node 1 pays as much as the others receive together.
-    fn counted(mut self, nodes: u16) -> Result<Self, String> {
-        let each = match (self.node, nodes) {
-            (1, 2..) => 1 - i64::from(nodes),
-            _ => 1,
-        };
+    /// Converts money to transfers: the first participant pays as much as the others receive together.
+    fn counted(mut self, participants: Participants) -> Result<Self, String> {
         for (account, (done, open)) in &mut self.transfers {
+            let Some(each) = participants.delta(NodeId(self.node), *account) else {
+                return Err(format!(
+                    "node {} has changed account {account}, which belongs to other nodes",
+                    self.node
+                ));
+            };
             if *done % each != 0 {
                 return Err(format!(
                     "account {account} of node {} holds {done}, which is not a multiple of {each}",
@@ -199,7 +204,11 @@ impl Holdings {
 /// Compares the clients' outcomes with the nodes' accounts.
 pub(super) fn judge(nodes: u16, told: &Transfers, audit: Audit) -> CheckReport {
     let unfinished = unfinished(&audit);
-    let detail = match contradiction(nodes, told, audit.holdings) {
+    let detail = match contradiction(
+        Participants::new(nodes, audit.participants),
+        told,
+        audit.holdings,
+    ) {
         Ok(()) => unfinished.unwrap_or_default(),
         Err(detail) => detail,
     };
@@ -217,6 +226,7 @@ fn unfinished(audit: &Audit) -> Option<String> {
         holdings,
         silent,
         had,
+        ..
     } = audit;
     if !silent.is_empty() {
         let silent: Vec<_> = silent.iter().map(ToString::to_string).collect();
@@ -239,18 +249,26 @@ fn unfinished(audit: &Audit) -> Option<String> {
     })
 }
 
-fn contradiction(nodes: u16, told: &Transfers, holdings: Vec<Holdings>) -> Result<(), String> {
+fn contradiction(
+    participants: Participants,
+    told: &Transfers,
+    holdings: Vec<Holdings>,
+) -> Result<(), String> {
     let all = holdings
         .into_iter()
-        .map(|holdings| holdings.counted(nodes))
+        .map(|holdings| holdings.counted(participants))
         .collect::<Result<Vec<_>, _>>()?;
+    let stores = |node, account| participants.delta(NodeId(node), account).is_some();
     for holdings in &all {
         let node = holdings.node;
         let accounts = told.accounts.keys().chain(holdings.transfers.keys());
         // Check each account separately. Otherwise a transfer with an unknown outcome on another
         // account could hide a lost transfer, or one that committed although its client was told of
         // an abort.
-        for account in accounts.collect::<BTreeSet<_>>() {
+        for account in accounts
+            .filter(|account| stores(node, **account))
+            .collect::<BTreeSet<_>>()
+        {
             let (least, unknown) = told.accounts.get(account).copied().unwrap_or_default();
             let (done, open) = holdings.of(*account);
             if done + open < count(least) {
@@ -271,7 +289,7 @@ fn contradiction(nodes: u16, told: &Transfers, holdings: Vec<Holdings>) -> Resul
             let done = ahead.of(*account).0;
             let behind = all.iter().find(|behind| {
                 let (has, open) = behind.of(*account);
-                has + open < done
+                stores(behind.node, *account) && has + open < done
             });
             if let Some(behind) = behind {
                 return Err(format!(
@@ -386,7 +404,7 @@ mod tests {
         let mut audit = Audit {
             holdings: vec![holds(1, 4, 0), holds(2, 3, 1)],
             silent: Vec::new(),
-            had: None,
+            ..Audit::default()
         };
         let told = told(3, 1);
         assert!(judge(2, &told, audit.clone()).ok);
@@ -406,6 +424,7 @@ mod tests {
             holdings: vec![holds(1, 3, 0)],
             silent: vec![NodeId(2)],
             had: Some(RESOLVE_TIMEOUT),
+            ..Audit::default()
         };
         let check = judge(2, &told(3, 0), audit);
         assert!(!check.ok && !check.is_broken(), "{check:?}");
@@ -421,7 +440,7 @@ mod tests {
             let audit = Audit {
                 holdings: holdings.to_vec(),
                 silent: silent.to_vec(),
-                had: None,
+                ..Audit::default()
             };
             audit.uncompared(nodes)
         };
@@ -487,5 +506,28 @@ mod tests {
             !outlasts(&schedule("pause:2@1s")),
             "it goes on after the run"
         );
+    }
+
+    #[test]
+    fn only_the_participants_of_an_account_hold_its_transfers() {
+        // Of three nodes, node 2 pays for account 7, and node 3 receives.
+        let is_atomic = |balances: [i64; 3]| {
+            let holdings = (1..).zip(balances).map(|(node, balance)| Holdings {
+                node,
+                transfers: (balance != 0)
+                    .then_some((7, (balance, 0)))
+                    .into_iter()
+                    .collect(),
+                prepared: 0,
+            });
+            let audit = Audit {
+                holdings: holdings.collect(),
+                participants: Some(2),
+                ..Audit::default()
+            };
+            judge(3, &told(4, 1), audit).ok
+        };
+        assert!(is_atomic([0, -4, 4]) && is_atomic([0, -5, 5]));
+        assert!(!is_atomic([0, -5, 4]) && !is_atomic([0, -3, 3]) && !is_atomic([4, -4, 4]));
     }
 }

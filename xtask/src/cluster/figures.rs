@@ -107,7 +107,7 @@ pub(super) fn figures(
                 after.lost_ballots(before)
             }
             // A log has no ballots for single operations; its elections are reported separately.
-            _ => Some(counts.aborted),
+            _ => Some(counts.aborted + records.retries()),
         },
         longest_stall: records.breakdown().longest_stall(),
     };

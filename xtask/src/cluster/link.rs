@@ -7,7 +7,19 @@ use net_quic::LinkControl;
 use std::time::Duration;
 
 /// Keys before `=`.
-const KEYS: [&str; 5] = ["delay", "jitter", "loss", "dup", "reorder"];
+const KEYS: [&str; 7] = [
+    "delay",
+    "jitter",
+    "loss",
+    "dup",
+    "reorder",
+    "bandwidth",
+    "mtu",
+];
+/// Loopback carries larger packets than a real network, which would multiply the throughput under loss.
+pub(super) const DEFAULT_MTU: &str = "mtu 1500";
+/// The [`slack`] of a link in round trips.
+pub(super) const SLACK_ROUND_TRIPS: u32 = 10;
 
 /// The links of every node, as commands that it applies when it starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -52,6 +64,7 @@ impl Links {
                 )));
             }
         }
+        add_default_mtu(&mut links);
         // Validate durations and rates with the emulator's own parser.
         let trial = LinkControl::new(0);
         for command in links.iter().flatten() {
@@ -78,6 +91,7 @@ impl Links {
         }
         add_delays(&mut self.commands, regions)
             .map_err(|why| refusal(format!("--regions {why}")))?;
+        add_default_mtu(&mut self.commands);
         self.regions = Some(regions.clone());
         Ok(self)
     }
@@ -157,7 +171,16 @@ impl Links {
 
 /// The extra time to allow for an action of several round trips, such as an election.
 pub(super) fn slack(round_trip: Duration) -> Duration {
-    10 * round_trip
+    SLACK_ROUND_TRIPS * round_trip
+}
+
+/// Limits the packets of every node that has emulated links, unless `--link` sets an MTU.
+fn add_default_mtu(links: &mut [Vec<String>]) {
+    for commands in links.iter_mut().filter(|commands| !commands.is_empty()) {
+        if !commands.iter().any(|command| command.starts_with("mtu ")) {
+            commands.push(DEFAULT_MTU.to_owned());
+        }
+    }
 }
 
 /// Splits `20ms±2ms` into the delay and the jitter, which may be empty.
@@ -195,13 +218,15 @@ mod tests {
         for node in 1..=3 {
             assert_eq!(
                 links.of(NodeId(node)),
-                ["delay 20ms", "jitter 2ms", "loss 0.1%"]
+                ["delay 20ms", "jitter 2ms", "loss 0.1%", "mtu 1500"]
             );
         }
         for spec in ["delay=20ms,jitter=2ms", "delay=20ms±2ms", "delay=20ms+-2ms"] {
             let links = Links::new(Some(spec), 3).expect(spec);
             assert_eq!(links.delay_max(), Duration::from_millis(22), "{spec}");
         }
+        let jumbo = Links::new(Some("mtu=9000,bandwidth=1Gbit"), 3).expect("it is good");
+        assert_eq!(jumbo.of(NodeId(1)), ["mtu 9000", "bandwidth 1Gbit"]);
         assert!(Links::new(None, 3).expect("none is good").are_bare());
     }
 
@@ -210,7 +235,7 @@ mod tests {
         let links = Links::new(Some("planet=aws5,loss=1%"), 3).expect("it is good");
         assert_eq!(
             links.of(NodeId(1)),
-            ["delay 2 68000us", "delay 3 88000us", "loss 1%"]
+            ["delay 2 68000us", "delay 3 88000us", "loss 1%", "mtu 1500"]
         );
         assert_eq!(links.of(NodeId(3))[0], "delay 1 88000us");
         assert_eq!(links.delay_max(), Duration::from_millis(88));
@@ -224,6 +249,7 @@ mod tests {
             ("cut=2", 3, "`cut=2` is not one of"),
             ("delay", 3, "invalid --link 'delay'"),
             ("delay=soon", 3, "soon"),
+            ("bandwidth=100", 3, "such as 100Mbit"),
             ("loss=200%", 3, "200%"),
         ] {
             let error = Links::new(Some(spec), nodes).expect_err(spec);

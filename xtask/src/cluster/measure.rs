@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{algorithms::Catalogue, flags::Durability, interrupt, progress::Progress};
 use anyhow::{Context as _, anyhow};
-use bench::{baseline::Baseline, recorder::Kind, report::model};
+use bench::{baseline::Baseline, report::model};
 use consensus_core::Contract;
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 use tokio::{
@@ -360,8 +360,9 @@ async fn drive(
             false => BTreeMap::new(),
         };
         // Without a leader, the target is the node to which most clients send.
-        let favourite = (load.contract == Contract::Register)
-            .then(|| load.groups.route(0, 0, Kind::Write).0.node);
+        let favourite = load
+            .current_node()
+            .filter(|_| load.contract == Contract::Register);
         let since = |moment: Duration| moment.saturating_sub(plan.window.warmup);
         let mut targets = match strikes && !injector.is_late(since(load.now())) {
             true => {
@@ -395,9 +396,6 @@ async fn drive(
                 watcher.on_fault(moment.fault, injected_at, targets, &led);
             }
             probes.spawn(load::probe(Arc::clone(load), moment.fault));
-        }
-        if !moment.is_injection() || injector.brings_back(moment) {
-            load.groups.return_to_nearest();
         }
         if injector.brings_back(moment) {
             watcher.returned(moment.fault);

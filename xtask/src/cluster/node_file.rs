@@ -44,7 +44,7 @@ pub(super) fn config(
         commit_delay: plan.commit_delay.map(Into::into),
         joins: Joins::Founds,
         disk: None,
-        options: plan.options.clone(),
+        options: plan.node_options(),
         identity: Files::of(Role::Node(node), directory).into(),
         link: links.map(|commands| Link {
             seed: plan.workload.seed.wrapping_add(node.0.into()),

@@ -70,6 +70,10 @@ pub(crate) struct Plan {
     pub(crate) rate: Option<f64>,
     /// The operation mix.
     pub(crate) workload: Workload,
+    /// The number of nodes, or of keys on shards, that a transaction touches; `None` for `nodes`.
+    pub(crate) participants: Option<u16>,
+    /// The share of operations that use a key of their client's site.
+    pub(crate) site_keys: f64,
     /// Warm-up, measurement time and client timeout.
     pub(crate) window: Window,
     /// Whether the client timeout scales with the links, which it does without `--timeout`.
@@ -118,6 +122,11 @@ impl Plan {
     /// Whether the clients of each site run on the machine of their nearest node.
     pub(crate) fn has_remote_clients(&self) -> bool {
         !self.is_local() && !self.sites.is_empty()
+    }
+
+    /// The options that concern the nodes.
+    pub(crate) fn node_options(&self) -> Options {
+        variant::of_nodes(&self.name, &self.options)
     }
 
     /// The algorithm with its options, as `--algorithm` accepts it.
@@ -259,7 +268,13 @@ pub(crate) fn validate(
 ) -> anyhow::Result<()> {
     members_can_change(plans, |name| catalogue.contract(name))?;
     for plan in plans.iter() {
-        catalogue.validate(&plan.name, &plan.options, plan.processes())?;
+        catalogue.validate(&plan.name, &plan.node_options(), plan.processes())?;
+    }
+    let has_transactions = |plan: &Plan| catalogue.contract(&plan.name) == Contract::AtomicCommit;
+    if flags.participants.is_some() && !plans.iter().any(has_transactions) {
+        return Err(refusal(
+            "--participants is for transactions; add twophase or threephase to --algorithm",
+        ));
     }
     // Transfers between nodes read nothing, so one read ratio stands for all.
     plans.retain(|plan| {
@@ -357,7 +372,10 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
         .iter()
         .filter(|variant| !variant.options.is_empty())
     {
-        if flags.shards.is_some() || coordinator == Coordinator::Replicated {
+        if flags.shards.is_some()
+            || (coordinator == Coordinator::Replicated
+                && !variant::of_nodes(variant.algorithm, &variant.options).is_empty())
+        {
             return Err(refusal(format!(
                 "{variant}: options cannot be combined with --shards or --coordinator replicated"
             )));
@@ -392,6 +410,30 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
         return Err(refusal(format!(
             "--search finds one rate for each algorithm; give one value for {}",
             setting.label()
+        )));
+    }
+    Ok(())
+}
+
+/// Checks `--participants` and `--site-keys` against one point of the sweep.
+fn check_data_placement(flags: &ClusterFlags, point: Point, sites: usize) -> anyhow::Result<()> {
+    if let Some(count) = flags.participants
+        && count > point.nodes
+        && flags.shards.is_none()
+    {
+        return Err(refusal(format!(
+            "--participants {count} needs as many nodes, but there are {}; raise --nodes",
+            point.nodes
+        )));
+    }
+    if flags.site_keys > 0.0 && sites == 0 {
+        return Err(refusal(
+            "--site-keys needs sites; add --clients-at, --proposers or --regions",
+        ));
+    }
+    if flags.site_keys > 0.0 && point.keys < sites as u64 {
+        return Err(refusal(format!(
+            "--site-keys needs a key for each of the {sites} sites; raise --keys"
         )));
     }
     Ok(())
@@ -441,6 +483,7 @@ fn template(
             sites.len()
         )));
     }
+    check_data_placement(flags, point, sites.len())?;
     let workload = Workload {
         keys: point.keys,
         zipf: point.zipf,
@@ -467,6 +510,8 @@ fn template(
         swept: sweep::swept(flags),
         rate: flags.rate,
         workload,
+        participants: flags.participants.filter(|count| *count != point.nodes),
+        site_keys: flags.site_keys,
         window: Window {
             warmup: Duration::from_secs_f64(flags.warmup),
             measured,

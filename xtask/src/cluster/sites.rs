@@ -62,6 +62,7 @@ impl Site {
             return Ok(None);
         }
         let link = LinkControl::new(0);
+        link.command(super::link::DEFAULT_MTU)?;
         for (node, round_trip) in (1..).zip(&self.round_trips) {
             link.command(&format!("delay {node} {}us", round_trip.as_micros()))?;
         }

@@ -112,9 +112,19 @@ pub(crate) struct ClusterFlags {
           value_parser = value::list(value::count::<u64>(1..=100_000_000)))]
     pub(crate) keys: Box<[u64]>,
 
-    /// Skew of the key distribution: 0 is uniform, 0.99 is YCSB's zipfian
+    /// Skew of the key distribution: the key of rank k has the weight 1/k^THETA, so 0 is uniform
     #[arg(long, value_name = "THETA", default_value = "0", value_parser = value::fractions(value::zipf))]
     pub(crate) zipf: Box<[f64]>,
+
+    /// Fraction of operations that use a key of their client's site; the others use any key. The keys
+    /// are divided evenly among the sites of `--clients-at`, `--proposers` or `--regions`
+    #[arg(long, value_name = "F", default_value = "0", value_parser = value::share)]
+    pub(crate) site_keys: f64,
+
+    /// Number of nodes that a transaction touches (twophase, threephase); its key decides which. With
+    /// `--shards`, the number of its keys [default: `--nodes`]
+    #[arg(long, value_name = "K", value_parser = value::count::<u16>(1..=31))]
+    pub(crate) participants: Option<u16>,
 
     /// Fraction of operations that are reads
     #[arg(long, value_name = "F", default_value = "0", value_parser = value::fractions(value::share))]
@@ -125,7 +135,8 @@ pub(crate) struct ClusterFlags {
     pub(crate) durability: Durability,
 
     /// Emulate the links between nodes, on real packets: `delay=20ms,jitter=2ms,loss=0.1%`, or
-    /// `planet=aws5` for the round-trip times between five AWS regions
+    /// `planet=aws5` for the round-trip times between five AWS regions. `bandwidth=100Mbit` limits
+    /// each direction of each link. Packets have at most 1,500 bytes, unless `mtu=` says otherwise
     #[arg(long, value_name = "SPEC")]
     pub(crate) link: Option<String>,
 

@@ -1,7 +1,9 @@
 //! Variants: an algorithm with protocol options, such as `raft:reads=lease+pre_vote=off`.
 
+mod clients;
 mod known;
 
+pub(crate) use clients::{backs_off, of_nodes};
 pub(crate) use consensus_node::node::uses_lease;
 pub(crate) use known::apply;
 
@@ -100,10 +102,12 @@ fn parse_one(word: &str, names: &[&'static str], defaults: Defaults) -> Result<V
             return Err(format!("`{word}` sets {option} twice"));
         }
     }
+    let of_clients = clients::split_off(algorithm, &mut options, defaults)?;
     known::check(algorithm, &options)?;
     if defaults == Defaults::Drop {
         options.retain(|option, value| !known::is_default(algorithm, option, value));
     }
+    options.extend(of_clients);
     Ok(Variant { algorithm, options })
 }
 
@@ -171,6 +175,7 @@ mod tests {
             ("raft:raeds=lease", "reads=leader|lease|follower, pre_vote="),
             ("raft:raeds=lease", "did you mean reads?"),
             ("multipaxos:reads=follower", "reads is leader|lease,"),
+            ("2pc:backoff=fast", "backoff is exponential|none"),
             ("paxos:phase1=many", "phase1 is a number"),
             ("paxos:backoff=none+backoff_max=1s", "backoff_max"),
             ("raft:reads=lease,pre_vote=off", "reads=lease+pre_vote=off"),

@@ -11,19 +11,29 @@ use std::collections::BTreeSet;
 pub struct Load {
     /// Increases when the same flags produce a different load. It is 1 up to release 0.1.2.
     pub version: u32,
+    /// The number of nodes, or of keys on shards, that a transaction touches. Absent if it equals
+    /// the number of nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub participants: Option<u16>,
+    /// The share of operations that use a key of their client's site. Absent if keys have no site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_keys: Option<f64>,
 }
 
 /// The load of a report that does not describe its own.
 impl Default for Load {
     fn default() -> Self {
-        Self { version: 1 }
+        Self {
+            version: 1,
+            participants: None,
+            site_keys: None,
+        }
     }
 }
 
 impl Load {
     /// The load of this release.
     #[must_use]
-    #[allow(clippy::needless_update)]
     pub fn current() -> Self {
         Self {
             version: 2,

@@ -1,8 +1,8 @@
 //! The description of a load, from which this process or a remote generator builds its clients.
 
 use super::{Backlog, Connections, Groups, Load, Outages, RecordShards, Refusals};
-use crate::cluster::{plan::Plan, sites::Site};
-use bench::{recorder::Window, report::environment::cores, workload::Workload};
+use crate::cluster::{link, plan::Plan, sites::Site};
+use bench::{load::LoadOptions, recorder::Window, report::environment::cores, workload::Workload};
 use consensus_core::Contract;
 use net_quic::{Client, LinkControl};
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,7 @@ pub(crate) struct LoadSpec {
     slack: Duration,
     faults: usize,
     check: bool,
+    options: LoadOptions,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,11 +65,17 @@ struct WindowFields {
 impl LoadSpec {
     /// The load of a plan, on nodes whose links have this slack.
     pub(crate) fn of(plan: &Plan, contract: Contract, slack: Duration) -> Self {
+        let mut options = LoadOptions::default();
+        options.backoff = crate::variant::backs_off(&plan.options);
+        options.round_trip = slack / link::SLACK_ROUND_TRIPS;
+        (options.participants, options.site_keys) = (plan.participants, plan.site_keys);
         Self {
+            options,
             contract,
             workload: plan.workload,
             window: plan.window,
-            nodes: plan.nodes,
+            // On shards, a transaction has this many keys.
+            nodes: plan.shards.and(plan.participants).unwrap_or(plan.nodes),
             processes: plan.processes(),
             groups: plan.groups,
             shards: plan.shards,
@@ -112,7 +119,7 @@ impl LoadSpec {
             rate: self.rate,
             window: self.window,
             slack: self.slack,
-            caller,
+            caller: caller.with_options(self.options),
             outages: Arc::new(Outages::new(self.faults, groups.parts())),
             groups,
             nodes: self.nodes,

@@ -206,6 +206,7 @@ async fn run(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, NodeId
         .join_all()
         .await;
     let load = Arc::into_inner(load).expect("every client has ended");
+    #[allow(deprecated)]
     let preferred = load.groups.preferred(0).node;
     (load.records.close(), preferred)
 }

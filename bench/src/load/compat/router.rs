@@ -8,6 +8,10 @@ use std::{
 };
 
 /// Selects the node that clients call.
+#[deprecated(
+    since = "0.1.3",
+    note = "`net_quic::Client` routes the calls of a load"
+)]
 pub struct Router {
     nodes: AtomicU16,
     preferred: AtomicU16,

@@ -1,0 +1,249 @@
+//! The pause before an aborted transaction is retried. Without it, coordinators that each hold one
+//! lock abort each other forever.
+
+use rand::RngExt as _;
+use rand_pcg::Pcg64;
+use std::time::Duration;
+
+/// The longest pause is 2⁵ round trips.
+const DOUBLINGS_MAX: u32 = 5;
+/// The resolution of the runtime's timers.
+const UNIT_MIN: Duration = Duration::from_millis(1);
+
+/// One client's randomized exponential back-off.
+pub(super) struct Backoff {
+    rng: Pcg64,
+    fastest_commit: Option<Duration>,
+}
+
+impl Backoff {
+    pub(super) const fn new(rng: Pcg64) -> Self {
+        Self {
+            rng,
+            fastest_commit: None,
+        }
+    }
+
+    /// Records the duration of an attempt that committed.
+    pub(super) fn on_commit(&mut self, duration: Duration) {
+        self.fastest_commit = Some(
+            self.fastest_commit
+                .map_or(duration, |fastest| fastest.min(duration)),
+        );
+    }
+
+    /// The pause after the transaction's abort number `aborts`: up to 2^`aborts` round trips.
+    pub(super) fn pause(&mut self, aborts: u32, round_trip: Duration) -> Duration {
+        // On fast links, the disks decide how long locks are held. The duration of an abort says
+        // nothing about that, because the coordinator's own participant rejects immediately.
+        let unit = match self.fastest_commit {
+            Some(commit) if round_trip < UNIT_MIN => commit,
+            _ => round_trip,
+        };
+        let longest = unit.max(UNIT_MIN) * (1 << aborts.min(DOUBLINGS_MAX));
+        longest.mul_f64(self.rng.random())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        load::*,
+        recorder::{Outcome, Window},
+        workload::Workload,
+    };
+    use bytes::Bytes;
+    use consensus_core::{
+        Algorithm, ClientId, Contract, Members, NodeId, Sequence, Time,
+        service::{Answer, Call, CallId, locks::LockPolicy},
+        sim::{World, WorldConfig},
+    };
+    use net_quic::CallError;
+    use std::{
+        collections::BTreeMap,
+        sync::{Arc, Mutex},
+        time::Duration,
+    };
+    use tokio::time::{Instant, sleep};
+
+    const NODES: u16 = 8;
+    const ROUND_TRIP: Duration = Duration::from_millis(10);
+
+    /// Simulated nodes that follow tokio's paused clock.
+    struct Simulated<A: Algorithm> {
+        world: World<A>,
+        began: Instant,
+        calls: u64,
+        responses: BTreeMap<CallId, Answer>,
+    }
+
+    impl<A: Algorithm> Simulated<A> {
+        fn advance(&mut self) -> &mut Self {
+            let now = Time::ZERO + self.began.elapsed();
+            self.world.call_at(now, 0);
+            while self.world.next().is_some_and(|next| next <= now) {
+                self.world.step().unwrap();
+            }
+            for (_, id, answer) in self.world.take_answers() {
+                self.responses.insert(id, answer);
+            }
+            self
+        }
+    }
+
+    /// Each client calls its own node.
+    struct Coordinators<A: Algorithm>(Mutex<Simulated<A>>, LoadOptions);
+
+    impl<A: Algorithm + 'static> Caller for Coordinators<A>
+    where
+        World<A>: Send,
+    {
+        async fn call(
+            &self,
+            replica: Replica,
+            client: ClientId,
+            sequence: Sequence,
+            body: Bytes,
+            _: Duration,
+        ) -> Result<Answer, CallError> {
+            let id = {
+                let mut nodes = self.0.lock().unwrap();
+                nodes.calls += 1;
+                let id = CallId(nodes.calls);
+                let call = Call {
+                    id,
+                    client,
+                    sequence,
+                    body,
+                };
+                nodes
+                    .advance()
+                    .world
+                    .call(usize::from(replica.node.0) - 1, call)
+                    .unwrap();
+                id
+            };
+            loop {
+                sleep(Duration::from_millis(1)).await;
+                if let Some(answer) = self.0.lock().unwrap().advance().responses.remove(&id) {
+                    return Ok(answer);
+                }
+            }
+        }
+
+        async fn execute(
+            load: &Load<Self>,
+            client: &mut LoadClient,
+            request: Request,
+        ) -> (Outcome, Option<Answer>) {
+            let replica = Replica {
+                group: 0,
+                node: NodeId(client.number as u16 + 1),
+                from: None,
+            };
+            let call = load.caller.call(
+                replica,
+                client.id,
+                request.sequence,
+                request.body,
+                request.timeout,
+            );
+            let answer = call.await.unwrap();
+            (client.outcome(&answer), Some(answer))
+        }
+
+        fn options(&self) -> LoadOptions {
+            self.1
+        }
+    }
+
+    /// Eight coordinators on one key. Returns the commits, the aborts and the fairness.
+    async fn contend<A: Algorithm + 'static>(
+        options: A::Options,
+        backoff: bool,
+    ) -> (u64, u64, Option<f64>)
+    where
+        World<A>: Send,
+    {
+        let members = Members::new((1..=NODES).map(NodeId)).unwrap();
+        let config = WorldConfig::constant(ROUND_TRIP / 2, Duration::ZERO);
+        let mut world = World::<A>::new(1, members, options, config).unwrap();
+        for node in 0..NODES {
+            world.start(node.into()).unwrap();
+        }
+        let began = Instant::now();
+        let nodes = Simulated {
+            world,
+            began,
+            calls: 0,
+            responses: BTreeMap::new(),
+        };
+        let options = LoadOptions {
+            backoff,
+            round_trip: ROUND_TRIP,
+            ..LoadOptions::default()
+        };
+        let window = Window {
+            warmup: Duration::from_millis(200),
+            measured: Duration::from_millis(if backoff { 5_000 } else { 200 }),
+            timeout: Duration::from_millis(1_100),
+        };
+        let load = Arc::new(Load {
+            nodes: NODES,
+            contract: Contract::AtomicCommit,
+            workload: Workload {
+                keys: 1,
+                ..Workload::default()
+            },
+            clients: NODES.into(),
+            rate: None,
+            window,
+            slack: Duration::ZERO,
+            caller: Coordinators(Mutex::new(nodes), options),
+            groups: Groups::new(1, NODES),
+            records: RecordShards::new(window, false, 1),
+            outages: Arc::new(Outages::new(0, 1)),
+            refusals: Refusals::default(),
+            backlog: Backlog::default(),
+            began,
+        });
+        start(&load, clients(&load).await.unwrap())
+            .unwrap()
+            .join_all()
+            .await;
+        let records = Arc::into_inner(load).unwrap().records.close();
+        let counts = records.recorder().measured().counts;
+        (
+            counts.done,
+            counts.aborted + records.retries(),
+            records.breakdown().fairness(NODES.into()),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn with_wait_die_coordinators_abort_rarely_and_take_turns() {
+        let (mut two, mut three) = <(twophase::Options, threephase::Options)>::default();
+        (two.coordinator, two.service.policy) = (None, LockPolicy::WaitDie);
+        (three.coordinator, three.service.policy) = (None, LockPolicy::WaitDie);
+        for (commits, aborts, fairness) in [
+            contend::<twophase::TwoPhase>(two, true).await,
+            contend::<threephase::ThreePhase>(three, true).await,
+        ] {
+            println!("{commits} commits, {aborts} aborts, fairness {fairness:?}");
+            assert!(commits >= 150 && (1..=4 * commits).contains(&aborts));
+            assert!(fairness >= Some(0.9));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_clients_that_never_pause_livelock() {
+        let options = || twophase::Options {
+            coordinator: None,
+            ..twophase::Options::default()
+        };
+        let (commits, aborts, _) = contend::<twophase::TwoPhase>(options(), false).await;
+        assert!(commits == 0 && aborts > 100, "{commits}, {aborts}");
+        let (commits, ..) = contend::<twophase::TwoPhase>(options(), true).await;
+        assert!(commits >= 250, "{commits}");
+    }
+}

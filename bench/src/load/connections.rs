@@ -1,0 +1,226 @@
+//! Sends the load through the sessions of [`Client`], so that it is routed and retried exactly like
+//! the calls of an application.
+
+use super::{
+    Load, LoadOptions,
+    attempt::{Caller, Request, Response},
+    client::LoadClient,
+    groups::Replica,
+};
+use crate::{
+    app::kv::may_retry,
+    recorder::{Kind, Outcome},
+};
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, GroupId, NodeId, Sequence,
+    service::{Answer, Refusal},
+};
+use net_quic::{CallError, Client, SessionError};
+use std::{collections::BTreeSet, net::SocketAddr, sync::OnceLock, time::Duration};
+use tokio::task::JoinSet;
+
+/// The number of connections opened concurrently.
+const CONNECTING: usize = 16;
+
+/// The connections of a load. Clients at one site share a few of them.
+pub struct Connections {
+    /// Those of clients without a location.
+    unlocated: Vec<Connection>,
+    sites: Vec<Vec<Connection>>,
+    options: LoadOptions,
+}
+
+/// One socket with a connection to each node: a handle for each group.
+type Connection = Vec<GroupClient>;
+
+struct GroupClient {
+    client: Client,
+    /// The same client with its preference for the nearest node, which only the load knows.
+    located: OnceLock<Client>,
+}
+
+impl GroupClient {
+    fn new(line: &Client, group: GroupId) -> Self {
+        Self {
+            client: line.group(group),
+            located: OnceLock::new(),
+        }
+    }
+}
+
+fn for_groups(lines: &[Client], groups: &[GroupId]) -> Vec<Connection> {
+    let of_groups = |line: &Client| {
+        groups
+            .iter()
+            .map(|group| GroupClient::new(line, *group))
+            .collect()
+    };
+    lines.iter().map(of_groups).collect()
+}
+
+impl Connections {
+    /// Each of `lines` for all of these groups.
+    pub fn new(lines: &[Client], groups: &[GroupId]) -> Self {
+        Self {
+            unlocated: for_groups(lines, groups),
+            sites: Vec::new(),
+            options: LoadOptions::default(),
+        }
+    }
+
+    /// Sets the behaviour of the measured clients.
+    #[must_use]
+    pub const fn with_options(mut self, options: LoadOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Adds the lines of the next site.
+    pub fn add_site(&mut self, lines: &[Client], groups: &[GroupId]) {
+        self.sites.push(for_groups(lines, groups));
+    }
+
+    fn lines(&self, site: Option<usize>) -> &[Connection] {
+        site.map_or(&self.unlocated, |site| &self.sites[site])
+    }
+
+    /// Connects all lines of each site to the given node, as many at a time as a node accepts from
+    /// one machine. The first operation retries a connection that fails here.
+    pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, within: Duration) {
+        let mut wanted = Vec::new();
+        for (site, node) in routes {
+            let lines = self.lines(*site).iter().filter_map(|groups| groups.first());
+            wanted.extend(lines.map(|line| (line, *node)));
+        }
+        for batch in wanted.chunks(CONNECTING) {
+            let mut opened = JoinSet::new();
+            for (line, node) in batch {
+                let (line, node) = (line.client.clone(), *node);
+                opened.spawn(async move { line.inspect(node, within).await.is_ok() });
+            }
+            opened.join_all().await;
+        }
+    }
+
+    /// Sets the address of a node.
+    pub fn set_address(&self, node: NodeId, address: SocketAddr) {
+        let lines = self.unlocated.iter().chain(self.sites.iter().flatten());
+        // The clients of all groups share their table of addresses.
+        for line in lines.filter_map(|groups| groups.first()) {
+            line.client.set_address(node, address);
+        }
+    }
+}
+
+impl Caller for Connections {
+    async fn call(
+        &self,
+        Replica { group, node, from }: Replica,
+        client: ClientId,
+        sequence: Sequence,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Answer, CallError> {
+        let lines = self.lines(from);
+        lines[(client.0 % lines.len() as u128) as usize][group]
+            .client
+            .call_at(node, client, sequence, body, timeout)
+            .await
+    }
+
+    async fn execute(load: &Load<Self>, client: &mut LoadClient, request: Request) -> Response {
+        let deadline = load.now() + request.timeout;
+        let answer = match load.send(client, request, deadline).await {
+            Ok(result) => Answer::Done(result),
+            Err(SessionError::Refused(refusal)) => Answer::Refused(refusal),
+            Err(error) if error.is_unknown() => {
+                return match load.now() >= deadline {
+                    true => (Outcome::Timeout, None),
+                    false => (Outcome::Unknown, None),
+                };
+            }
+            Err(error) => {
+                match error {
+                    SessionError::Unreachable(
+                        error @ (CallError::TooLarge { .. } | CallError::Denied(_)),
+                    ) => load.refusals.note_for_good(&error),
+                    error => load.refusals.note(&error),
+                }
+                return (Outcome::Failed, None);
+            }
+        };
+        let outcome = client.outcome(&answer);
+        if let (Outcome::Failed, Answer::Refused(refusal)) = (outcome, &answer) {
+            match may_retry(*refusal) {
+                true => load.refusals.note(refusal),
+                false => load.refusals.note_for_good(refusal),
+            }
+        }
+        (outcome, Some(answer))
+    }
+
+    fn options(&self) -> LoadOptions {
+        self.options
+    }
+}
+
+impl Load<Connections> {
+    /// The node to which the first client currently sends its writes for the first group.
+    pub fn current_node(&self) -> Option<NodeId> {
+        self.group_client(0, 0).current_node()
+    }
+
+    fn group_client(&self, number: u32, group: usize) -> &Client {
+        let lines = self.caller.lines(self.groups.site_of(number));
+        let number_at_site = number as usize / self.groups.sites().len().max(1);
+        let GroupClient { client, located } = &lines[number_at_site % lines.len()][group];
+        match self.groups.nearest(number, group) {
+            Some(node) => located.get_or_init(|| client.near(node)),
+            None => client,
+        }
+    }
+
+    /// Sends a query without a session, or a command in the client's session, which it opens first
+    /// if necessary.
+    async fn send(
+        &self,
+        client: &mut LoadClient,
+        request: Request,
+        deadline: Duration,
+    ) -> Result<Bytes, SessionError> {
+        let Request {
+            group,
+            sequence,
+            body,
+            mut timeout,
+        } = request;
+        let group_client = self.group_client(client.number, group);
+        if client.kind == Kind::Read && sequence != Sequence(0) {
+            return group_client.read(body, timeout).await;
+        }
+        client.sessions.resize_with(self.groups.count(), || None);
+        let slot = &mut client.sessions[group];
+        let session = match slot {
+            Some(session) => session,
+            None => {
+                let opened = Box::pin(group_client.session(timeout)).await;
+                timeout = deadline.saturating_sub(self.now());
+                slot.insert(opened.map_err(|error| match error {
+                    // The command itself has not been sent.
+                    SessionError::Unknown => SessionError::Refused(Refusal::NotLeader(None)),
+                    error => error,
+                })?)
+            }
+        };
+        if sequence == Sequence(0) {
+            return Ok(Bytes::new());
+        }
+        session.patience = timeout;
+        let result = session.call(body).await;
+        if matches!(result, Err(SessionError::Refused(Refusal::SessionExpired))) {
+            *slot = None;
+        }
+        result
+    }
+}

@@ -1,0 +1,97 @@
+//! Options of a load beyond its [`Workload`](crate::workload::Workload).
+
+use bytes::Bytes;
+use consensus_core::{
+    NodeId,
+    bank::{Operation, Update},
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The behaviour of the measured clients.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize, Debug)]
+#[non_exhaustive]
+pub struct LoadOptions {
+    /// Whether a transfer that loses a lock conflict is retried after a pause, which is the default.
+    /// Otherwise it ends as aborted, and its client starts the next one immediately.
+    pub backoff: bool,
+    /// The longest round trip between two nodes, which scales that pause. Zero if unknown.
+    pub round_trip: Duration,
+    /// The number of nodes that a transfer touches. `None` means all.
+    pub participants: Option<u16>,
+    /// The share of operations that use a key of their client's site. The others use any key. Key
+    /// `k` belongs to site `k % sites`.
+    pub site_keys: f64,
+}
+
+impl Default for LoadOptions {
+    fn default() -> Self {
+        Self {
+            backoff: true,
+            round_trip: Duration::ZERO,
+            participants: None,
+            site_keys: 0.0,
+        }
+    }
+}
+
+/// Assigns accounts to the nodes that take part in their transfers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Participants {
+    nodes: u16,
+    count: u16,
+}
+
+impl Participants {
+    /// Each account is on `count` consecutive nodes out of `nodes`, or on all.
+    #[must_use]
+    pub fn new(nodes: u16, count: Option<u16>) -> Self {
+        let count = count.map_or(nodes, |count| count.max(1).min(nodes));
+        Self { nodes, count }
+    }
+
+    /// The amount that one transfer adds to `account` at `node`, or `None` if that node takes no
+    /// part. The first participant pays one unit to each of the others.
+    #[must_use]
+    pub fn delta(self, node: NodeId, account: u64) -> Option<i64> {
+        let nodes = u64::from(self.nodes);
+        let first = if self.count == self.nodes {
+            0
+        } else {
+            account % nodes
+        };
+        match (u64::from(node.0) + nodes - 1 - first) % nodes {
+            // A single participant has no payee, but must still write.
+            0 if self.count > 1 => Some(1 - i64::from(self.count)),
+            position => (position < u64::from(self.count)).then_some(1),
+        }
+    }
+
+    pub(crate) fn transfer(self, account: u64, age: u64, note: Bytes) -> Operation {
+        let mut updates = Vec::with_capacity(self.count.into());
+        for node in (1..=self.nodes).map(NodeId) {
+            updates.extend(self.delta(node, account).map(|delta| Update {
+                node,
+                account,
+                delta,
+            }));
+        }
+        Operation::Transfer { age, updates, note }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accounts_rotate_over_the_nodes_and_transfers_create_no_money() {
+        let deltas = |count, account| {
+            [1, 2, 3, 4].map(|node| Participants::new(4, count).delta(NodeId(node), account))
+        };
+        assert_eq!(deltas(None, 7), [-3, 1, 1, 1].map(Some));
+        assert_eq!(deltas(Some(2), 1), [None, Some(-1), Some(1), None]);
+        assert_eq!(deltas(Some(3), 7), [Some(1), Some(1), None, Some(-2)]);
+        assert_eq!(deltas(Some(1), 2), [None, None, Some(1), None]);
+    }
+}
