@@ -5,15 +5,15 @@
 use crate::cluster::{Node, PATIENCE, authority, client, config, in_virtual_time, start};
 use bytes::Bytes;
 use consensus_core::{
-    ClientId, Index, NodeId, Sequence,
-    fault::{Fault, Target},
+    ClientId, NodeId, Sequence,
+    fault::Fault,
     kv::{self, store::KeyValue},
     service::{Answer, Refusal, atomic_commit::REMEMBERS_NO_CALLS},
 };
 use futures_util::future::join_all;
 use multipaxos::MultiPaxos;
 use net_quic::{
-    Client, Counter, Gateway, LinkControl, Role, SessionError, SessionOptions,
+    Client, Counter, Gateway, LinkControl, Role, SessionError,
     node::LogProtocol,
     simulation::{Simulation, TestCluster, World},
 };
@@ -190,25 +190,4 @@ fn the_outage_of_a_log_does_not_depend_on_the_timeout() {
             );
         }
     }
-}
-
-#[test]
-fn a_leader_does_not_replicate_the_repetitions_of_a_slow_call() {
-    Simulation::new(1).check(async |world| {
-        let cluster = TestCluster::start::<Raft, _>(&world, 1, |_, _| KeyValue::default());
-        let options = SessionOptions::new(PATIENCE).with_attempt(ms(600));
-        let mut session = cluster.client().session_with(options).await.unwrap();
-        let before = cluster.converge().await;
-        world.inject(&Fault::Slowdisk(Target::Node(NodeId(1)), ms(1_500)));
-        let mut slowest = Duration::ZERO;
-        for _ in 0..8 {
-            let began = world.elapsed();
-            session.call(kv::put(b"key", b"value")).await.unwrap();
-            slowest = slowest.max(world.elapsed() - began);
-        }
-        assert!(slowest > ms(700), "no call was repeated");
-        world.heal();
-        session.call(kv::put(b"key", b"next")).await.unwrap();
-        assert_eq!(cluster.converge().await, Index(before.0 + 9));
-    });
 }

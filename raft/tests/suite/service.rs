@@ -15,6 +15,7 @@ use consensus_core::{
 use raft::Raft;
 
 mod checkpoints;
+mod repeats;
 
 const CLIENT: ClientId = ClientId(7);
 
