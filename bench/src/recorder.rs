@@ -235,12 +235,6 @@ impl Recorder {
         }
     }
 
-    /// The operations of an open loop that found no idle client. Every other one was recorded as
-    /// [late](Self::late), however slightly.
-    pub(crate) fn queued(&self) -> u64 {
-        self.counts.completed().saturating_sub(self.late.count())
-    }
-
     /// Records an operation that completed or was abandoned.
     pub fn record(&mut self, sample: &Sample) {
         let (begin, end) = (

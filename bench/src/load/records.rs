@@ -100,11 +100,6 @@ impl ClientRecords {
         self.retries
     }
 
-    /// The number of measured operations of an open loop that had to wait for a free client.
-    pub fn queued(&self) -> u64 {
-        self.recorder.queued()
-    }
-
     /// The history, if it was recorded.
     pub fn history(&self) -> Option<&[Entry]> {
         self.history.as_deref()

@@ -48,10 +48,6 @@ impl Times {
         self.histogram.add(&other.histogram).expect("it grows");
     }
 
-    pub(super) fn count(&self) -> u64 {
-        self.histogram.len()
-    }
-
     /// None when nothing was recorded.
     pub(super) fn latency(&self) -> Option<Latency> {
         let count = self.histogram.len();

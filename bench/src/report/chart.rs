@@ -221,8 +221,7 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
 /// The share of the timeline's height that the bar of one outage takes, with its gap.
 const LANE: f64 = 0.055;
 
-/// Operations completed in each second, with a mark at each fault and a bar for each outage. An outage
-/// shorter than a second would be only a dip in the line.
+/// Operations per second over time, with a mark at each fault and a bar for each outage.
 #[inline]
 pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let points = || runs.iter().flat_map(|(_, run)| &run.timeline);
@@ -290,13 +289,24 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     })
 }
 
-/// The midpoint and throughput of each second of a run. The last second may be partial.
+/// The midpoint and throughput of each step of a run, or else of each second. The last second may
+/// be partial.
 fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
-    run.timeline.iter().map(|point| {
+    let progress = run
+        .progress
+        .as_ref()
+        .filter(|progress| progress.step_ms > 0);
+    let steps = progress.into_iter().flat_map(|progress| {
+        let step = f64::from(progress.step_ms) / 1e3;
+        let operations = progress.operations.iter().enumerate();
+        operations.map(move |(index, count)| ((index as f64 + 0.5) * step, *count as f64 / step))
+    });
+    let seconds = run.timeline.iter().filter(move |_| progress.is_none());
+    steps.chain(seconds.map(|point| {
         let second = f64::from(point.second);
         let length = (run.seconds - second).clamp(0.1, 1.0);
         (second + length / 2.0, point.operations as f64 / length)
-    })
+    }))
 }
 
 /// Where faults were injected. Runs differ by milliseconds, so each fault is marked once.

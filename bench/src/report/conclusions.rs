@@ -243,9 +243,10 @@ fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
             true => " Outages of single runs vary by this much, so the order may be noise.",
             false => "",
         };
+        let in_doubt = super::outages::in_doubt_sentence(ranked, fault);
         let fault = &ranked[0].first().faults[fault];
         Some(format!(
-            "After {} {}, clients saw an outage of {}.{noise}",
+            "After {} {}, clients saw an outage of {}.{noise}{in_doubt}",
             fault.kind,
             fault.target,
             listed(&texts.collect::<Vec<_>>())

@@ -23,6 +23,7 @@ mod layout;
 mod missing;
 pub mod model;
 mod number;
+mod outages;
 mod search;
 mod sites;
 pub mod study;

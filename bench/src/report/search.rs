@@ -9,7 +9,8 @@ use super::{
 use crate::statistics::median;
 
 /// Prefixes of the reasons why a run says nothing about the system at its rate.
-const UNMEASURED: [&str; 8] = [
+const UNMEASURED: [&str; 9] = [
+    "clients: ",
     "parted: ",
     "starved: ",
     "little's law: ",
@@ -22,7 +23,7 @@ const UNMEASURED: [&str; 8] = [
 
 impl SearchStep {
     /// Whether the run shows how the system performs at this rate. It does not if the clients were
-    /// too slow or the run was aborted; the rate may then hold on another machine.
+    /// too slow or too few, or the run was aborted; the rate may then hold on another machine.
     #[must_use]
     pub fn is_measured(&self) -> bool {
         let mut unmeasured = UNMEASURED.iter();

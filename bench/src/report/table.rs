@@ -60,6 +60,7 @@ impl Report {
         }
         text.push_str(&contention(&groups));
         text.push_str(&locations(&groups));
+        text.push_str(&outages(&groups));
         for run in groups.iter().flat_map(|group| &group.runs) {
             if let Some(floor) = &run.floor {
                 text.push_str(&format!("{}: {floor}\n", called(&groups, run)));
@@ -89,6 +90,15 @@ impl Report {
     pub fn region_lines(&self) -> String {
         region_lines(&groups(self))
     }
+}
+
+fn outages(groups: &[Group<'_>]) -> String {
+    use super::outages::{COLUMNS, LEGEND, rows};
+    let rows: Vec<_> = rows(groups).into_iter().map(|(_, cells)| cells).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    wrapped(LEGEND, "") + &table_of(COLUMNS.map(str::to_owned).into(), 3, rows)
 }
 
 fn region_lines(groups: &[Group<'_>]) -> String {

@@ -8,6 +8,7 @@ use crate::{flags, variant};
 use bench::{
     algorithms as placed,
     baseline::Baseline,
+    load::Breakdown,
     recorder::Counts,
     report::{environment::cores, model},
     verdict::{Evidence, judge, missed_rate, nothing_done, overloaded},
@@ -195,8 +196,28 @@ pub(super) fn figures(
     if seen.misplaced.is_none() {
         add_predictions(plan, &mut run.sites);
     }
+    if !is_fault_free {
+        let progress = run.progress.insert(model::Progress::default());
+        progress.step_ms = Breakdown::STEP.as_millis() as u32;
+        progress.operations = records.breakdown().progress().to_vec();
+    }
+    let too_few = too_few_clients(&run);
+    run.verdict.reasons.extend(too_few);
     run.add_caveats(plan.workload.read_ratio);
     run
+}
+
+/// A warning if the rate of an open loop keeps nearly all clients busy, so that operations wait for
+/// a client instead of the nodes.
+pub(super) fn too_few_clients(run: &model::Run) -> Option<String> {
+    /// Random arrivals begin to queue at about this utilization.
+    const BUSY: f64 = 0.8;
+    // Little's law. A stall of the nodes occupies all clients too, but does not move the median.
+    let needed = run.rate? * run.service_us.p50 as f64 / 1e6;
+    let is_served = run.operations > run.failed + run.timeouts;
+    (is_served && needed >= BUSY * f64::from(run.clients)).then(|| {
+        format!("clients: this rate needs about {needed:.0} operations in flight, and --clients allows {}; raise it", run.clients)
+    })
 }
 
 fn add_predictions(plan: &Plan, sites: &mut [model::Site]) {
@@ -259,6 +280,8 @@ fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> 
     run.repetition = plan.repetition;
     run.keys = plan.workload.keys;
     run.zipf = plan.workload.zipf;
+    run.load.participants = plan.participants;
+    run.load.site_keys = Some(plan.site_keys).filter(|share| *share > 0.0);
     // Transfers between nodes read nothing, whatever `--read-ratio` says.
     run.read_ratio = match contract {
         Contract::AtomicCommit if plan.shards.is_none() => 0.0,

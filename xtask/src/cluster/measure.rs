@@ -112,7 +112,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         check,
         uncompared,
     } = judge(plan, contract, &nodes, records, unchecked).await?;
-    let faults = injector.reports(&outages, &recoveries);
+    let faults = injector.reports(&outages, &recoveries, &plan.sites);
     // Connected clients would send liveness probes to the idle nodes.
     drop(load.caller);
     let has_idled = plan.idles && faults.is_empty() && Baseline::named(&plan.name).is_none();
@@ -393,6 +393,11 @@ async fn drive(
             let injected_at = load.now();
             load.outages.struck(moment.fault, injected_at);
             if !has_delayed_effect {
+                if load.contract == Contract::AtomicCommit && plan.shards.is_none() {
+                    let mut survivors = nodes.alive();
+                    survivors.retain(|node| node.0 <= plan.nodes && !targets.contains(node));
+                    watcher.watch_in_doubt(moment.fault, injected_at, survivors);
+                }
                 watcher.on_fault(moment.fault, injected_at, targets, &led);
             }
             probes.spawn(load::probe(Arc::clone(load), moment.fault));

@@ -2,9 +2,11 @@
 //! operation commits, and the failed node catches up. The phases are observed by polling the nodes,
 //! not derived from configured timeouts.
 
+mod in_doubt;
+
 use super::load::{Away, Outages};
 use crate::node::{GroupInspection, Inspection};
-use bench::report::model::Recovery;
+use bench::report::model::{InDoubt, Recovery};
 use consensus_core::{NodeId, sorted::SortedSet};
 use net_quic::Client;
 use std::{
@@ -149,6 +151,8 @@ fn last(timelines: &[&Timeline], moment: fn(&Timeline) -> Option<Duration>) -> O
 struct State {
     /// For each fault and group.
     timelines: BTreeMap<(usize, u32), Timeline>,
+    /// For each fault.
+    in_doubt: BTreeMap<usize, in_doubt::Undecided>,
     /// The longest gap between two responses of a node.
     gap: Duration,
 }
@@ -171,6 +175,7 @@ pub(crate) struct Watcher {
     began: Instant,
     state: Arc<Mutex<State>>,
     asking: Option<JoinHandle<()>>,
+    audits: JoinSet<()>,
 }
 
 impl Watcher {
@@ -188,6 +193,7 @@ impl Watcher {
             began,
             state: Arc::default(),
             asking: None,
+            audits: JoinSet::new(),
         }
     }
 
@@ -219,6 +225,28 @@ impl Watcher {
         });
         lock(&self.state).timelines.extend(timelines);
         self.ask();
+    }
+
+    /// Follows the transactions that are now undecided at `survivors`, until they end.
+    pub(crate) fn watch_in_doubt(
+        &mut self,
+        fault: usize,
+        injected_at: Duration,
+        survivors: Vec<NodeId>,
+    ) {
+        let injected_at = self.began + injected_at;
+        for node in survivors {
+            let state = Arc::clone(&self.state);
+            self.audits.spawn(in_doubt::poll(
+                Arc::clone(&self.operator),
+                node,
+                move |transactions, locks| {
+                    let mut state = lock(&state);
+                    let undecided = state.in_doubt.entry(fault).or_default();
+                    undecided.observe(node, injected_at.elapsed(), transactions, locks)
+                },
+            ));
+        }
     }
 
     /// Records that a fault's targets are back.
@@ -319,6 +347,11 @@ async fn ask(
 pub(crate) struct Recoveries(Arc<Mutex<State>>);
 
 impl Recoveries {
+    /// The transactions that a fault left in doubt; `None` if no participant reported them.
+    pub(crate) fn in_doubt(&self, fault: usize) -> Option<InDoubt> {
+        Some(lock(&self.0).in_doubt.get(&fault)?.report())
+    }
+
     /// The recovery from a fault; `away` is the outage that it caused.
     pub(crate) fn of(&self, fault: usize, away: Option<Away>) -> Option<Recovery> {
         let state = lock(&self.0);

@@ -2,7 +2,7 @@
 //! then measures the latency at fractions of that rate.
 
 use super::{
-    figures::aborted_run,
+    figures::{aborted_run, too_few_clients},
     measure::{self, Job},
     plan::Plan,
 };
@@ -285,6 +285,11 @@ fn judged(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
         format!("p99 is {p99_us} µs")
     } else {
         String::new()
+    };
+    // If the nodes respond well within the bound, they might hold this rate with more in flight.
+    let why = match too_few_clients(run) {
+        Some(too_few) if !why.is_empty() && 2 * run.service_us.p50 <= bound_us => too_few,
+        _ => why,
     };
     SearchStep {
         rate,
@@ -592,5 +597,34 @@ mod tests {
         run.verdict.reasons.push(parted.to_owned());
         let step = judged(&run, 100.0, 10_000);
         assert!(step.why == parted && !step.is_measured(), "{step:?}");
+    }
+
+    #[tokio::test]
+    async fn a_rate_that_the_clients_limit_is_a_lower_bound() {
+        // The bound is 10 ms. At 4 ms, 64 clients complete 16,000 operations per second.
+        for (service_us, limit, is_capped) in [
+            (4_000, 16_000.0, true),
+            (4_000, 5_000.0, false),
+            (8_000, 8_000.0, false),
+        ] {
+            let measure = async |plan: Plan| {
+                let mut run = good();
+                run.faults.clear();
+                (run.rate, run.clients, run.throughput_ops) = (plan.rate, 64, limit);
+                run.service_us.p50 = service_us;
+                run.latency_us.p99 = if plan.rate > Some(limit) {
+                    90_000
+                } else {
+                    service_us
+                };
+                Ok(run)
+            };
+            let text = shown(searched_by(measure).await);
+            assert_eq!(
+                text.contains("raft at least ") && text.contains("--clients"),
+                is_capped,
+                "{text}"
+            );
+        }
     }
 }

@@ -60,6 +60,8 @@ pub(crate) fn withhold(run: &mut Run) {
     run.timeline.clear();
     for fault in &mut run.faults {
         (fault.outage_ms, fault.recovery) = (None, None);
+        (fault.served_ms, fault.nodes_ms, fault.in_doubt) = (None, None, None);
+        (fault.writes, fault.reads, fault.sites) = (None, None, Vec::new());
     }
     run.in_flight = f64::NAN;
 }

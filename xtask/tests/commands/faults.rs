@@ -194,3 +194,31 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
     }
     assert!(left.is_empty(), "{left:?}");
 }
+
+/// Two-phase commit blocks: no survivor may decide without the coordinator.
+#[test]
+fn transactions_stay_in_doubt_while_their_coordinator_is_down() {
+    let directory = TestDir::new();
+    let line = format!(
+        "cluster --algorithm twophase --participants 2 --clients-at 2,3 --site-keys 1 --rate 200 \
+         --link delay=50ms --warmup 1 --duration 2 --timeout 1s --fault kill:1@1s --json --out {}",
+        directory.text()
+    );
+    let run = run_of(&xtask(&line.split_whitespace().collect::<Vec<_>>()));
+    assert_eq!(run["check"]["ok"], true, "{run}");
+    assert_eq!(run["load"]["participants"], 2);
+    assert_eq!(
+        run["progress"]["operations"].as_array().map(Vec::len),
+        Some(40)
+    );
+    let fault = &run["faults"][0];
+    assert!(
+        fault["in_doubt"]["locks"].as_u64() > Some(0) && fault["in_doubt"]["ms"].is_null(),
+        "{fault}"
+    );
+    assert_eq!(
+        fault["sites"][1]["writes"],
+        serde_json::json!({"ms": null}),
+        "{fault}"
+    );
+}

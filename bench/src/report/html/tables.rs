@@ -11,6 +11,7 @@ use crate::report::{
     missing::figure,
     model::{Latency, Stages},
     number::{decimals, grouped, micros},
+    outages,
     search::Found,
     summary,
     table::called,
@@ -159,7 +160,17 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
             grid.row(&named(run, &called(groups, run)), run.verdict.valid, &cells);
         }
     }
+    let mut medians = Grid::new("Outages", outages::COLUMNS, 2);
+    for (group, row) in outages::rows(groups) {
+        let cells: Vec<_> = row[1..].iter().cloned().map(text).collect();
+        medians.row(
+            &named(group.first(), &row[0]),
+            group.first().verdict.valid,
+            &cells,
+        );
+    }
     (!grid.is_empty()).then(|| html! {
+        @if !medians.is_empty() { p { (outages::LEGEND) } (medians.finish()) }
         (grid.finish())
         p.faint {
             "Detect lasts until a survivor stops following the old leader, elect until a survivor leads, and first "

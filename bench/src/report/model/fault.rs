@@ -14,7 +14,8 @@ pub struct FaultReport {
     pub node: Option<u16>,
     /// When it was injected, in seconds since measurement began.
     pub at_s: f64,
-    /// The outage: from the fault until an operation that began after it completed. For a fault
+    /// The longer of the outages of writes and reads: from the fault until an operation that began
+    /// after it completed, and the waiting clients were served. For a fault
     /// with delayed effect, such as a restart, it is the longest time without a completed operation
     /// since the fault began. Null if the outage lasted until the end of the run, if the fault
     /// was [skipped](Self::skipped), or if the run violated a safety property.
@@ -36,6 +37,66 @@ pub struct FaultReport {
     /// Whether the fault was scheduled but never injected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skipped: bool,
+    /// The nodes' own recovery: milliseconds until they committed a new write, for a client or a
+    /// probe. Absent if they never did, and for a fault with delayed effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes_ms: Option<f64>,
+    /// The outage of writes. Absent if the clients sent none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes: Option<Outage>,
+    /// The outage of reads. Absent if the clients sent none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<Outage>,
+    /// The outages at each location of clients.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<SiteOutage>,
+    /// The transactions that the fault left in doubt. Absent without plain atomic commit, for a
+    /// fault with delayed effect, and if no surviving participant responded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_doubt: Option<InDoubt>,
+}
+
+/// The outage of one kind of operation.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outage {
+    /// Its length in milliseconds; null if it lasted until the end of the run.
+    pub ms: Option<f64>,
+}
+
+/// The outages of the clients at one location.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SiteOutage {
+    /// The name of the site.
+    pub name: String,
+    /// The outage of writes; null if the site sent none.
+    pub writes: Option<Outage>,
+    /// The outage of reads; null if the site sent none.
+    pub reads: Option<Outage>,
+}
+
+/// The transactions that were undecided at surviving participants when a fault took effect.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct InDoubt {
+    /// The number of distinct transactions.
+    pub transactions: u64,
+    /// The locks that they held, summed over those participants.
+    pub locks: u64,
+    /// Milliseconds from the fault until the last of them had released its locks; null if that did
+    /// not happen within the run. Zero if there were none.
+    pub ms: Option<f64>,
+}
+
+/// Completed operations over time, in steps that are short enough to show an outage.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The length of a step in milliseconds.
+    pub step_ms: u32,
+    /// The operations that completed in each step, from the start of the measured time.
+    pub operations: Vec<u64>,
 }
 
 impl FaultReport {

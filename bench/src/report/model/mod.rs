@@ -12,7 +12,7 @@ mod search;
 mod settings;
 mod verdict;
 
-pub use fault::{FaultReport, Recovery};
+pub use fault::{FaultReport, InDoubt, Outage, Progress, Recovery, SiteOutage};
 pub use figures::{Floor, Latency, PerOperation, Site, Stages, TimelinePoint};
 pub use load::Load;
 pub use run::Run;

@@ -1,8 +1,8 @@
 //! One run: its settings and its results.
 
 use super::{
-    CheckReport, Durability, FaultReport, Floor, Latency, Load, Loop, PerOperation, Setting, Site,
-    Split, Stages, TimelinePoint, Verdict,
+    CheckReport, Durability, FaultReport, Floor, Latency, Load, Loop, PerOperation, Progress,
+    Setting, Site, Split, Stages, TimelinePoint, Verdict,
     settings::{deserialize_split, serialize_split},
 };
 use crate::{recorder::Measured, report::missing};
@@ -64,7 +64,7 @@ pub struct Run {
     pub operations: u64,
     /// Of the operations intended in that time, those that were rejected or failed.
     pub failed: u64,
-    /// Those that were rolled back by a lock policy or a no vote.
+    /// Those that were rolled back by a lock policy or a no vote, and not retried.
     pub aborted: u64,
     /// Those with an unknown outcome; the histogram counts them at the timeout.
     pub timeouts: u64,
@@ -94,6 +94,9 @@ pub struct Run {
     pub rss_bytes_max: u64,
     /// One point per measured second.
     pub timeline: Vec<TimelinePoint>,
+    /// A finer timeline. Present only in runs with faults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
     /// Injected faults, in chronological order.
     pub faults: Vec<FaultReport>,
     /// Result of the history's checker; null when the history was not checked.
@@ -186,6 +189,7 @@ impl Default for Run {
             per_operation: PerOperation::default(),
             rss_bytes_max: 0,
             timeline: Vec::new(),
+            progress: None,
             faults: Vec::new(),
             check: None,
             verdict: Verdict::default(),

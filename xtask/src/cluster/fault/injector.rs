@@ -11,10 +11,16 @@ use super::{
 };
 use crate::{
     algorithms::Catalogue,
-    cluster::{link::Links, load::Outages, nodes::Nodes, plan::Plan, recovery::Recoveries},
+    cluster::{
+        link::Links, load::Outages, nodes::Nodes, plan::Plan, recovery::Recoveries, sites::Site,
+    },
 };
 use anyhow::{Context as _, anyhow};
-use bench::report::model::FaultReport;
+use bench::{
+    load::Traffic,
+    recorder::Kind,
+    report::model::{FaultReport, Outage, SiteOutage},
+};
 use consensus_core::{
     NodeId,
     fault::{Fault, FaultFamily, FaultSpec, Target},
@@ -160,14 +166,37 @@ impl FaultInjector {
 
     /// Reports of the injected faults, in command-line order. `outages` gives the periods of
     /// unavailability, and `recoveries` their phases.
-    pub(crate) fn reports(&self, outages: &Outages, recoveries: &Recoveries) -> Vec<FaultReport> {
+    pub(crate) fn reports(
+        &self,
+        outages: &Outages,
+        recoveries: &Recoveries,
+        sites: &[Site],
+    ) -> Vec<FaultReport> {
         let told = |(fault, report): (&usize, &FaultReport)| {
             let away = outages.away(*fault);
             let mut report = report.clone();
-            report.outage_ms = away.map(|away| away.lasted.as_secs_f64() * 1000.0);
+            let ms = |span: Duration| span.as_secs_f64() * 1000.0;
+            let of_site = |site| {
+                [Kind::Write, Kind::Read].map(|kind| {
+                    let traffic = Traffic::new(site, kind);
+                    let mut outage = Outage::default();
+                    outage.ms = outages
+                        .of_traffic(*fault, traffic)
+                        .map(|away| ms(away.lasted));
+                    outages.is_measured(*fault, traffic).then_some(outage)
+                })
+            };
+            report.outage_ms = away.map(|away| ms(away.lasted));
             report.recovery = recoveries.of(*fault, away);
-            if let Some(served) = outages.served_earlier(*fault) {
-                report.served_ms = Some(served.as_secs_f64() * 1000.0);
+            report.in_doubt = recoveries.in_doubt(*fault);
+            report.served_ms = outages.served_earlier(*fault).map(ms);
+            report.nodes_ms = outages.nodes_recovered(*fault).map(ms);
+            [report.writes, report.reads] = of_site(None);
+            for (index, site) in sites.iter().enumerate() {
+                let mut outage = SiteOutage::default();
+                outage.name.clone_from(&site.name);
+                [outage.writes, outage.reads] = of_site(Some(index));
+                report.sites.push(outage);
             }
             report
         };

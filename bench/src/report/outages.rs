@@ -1,0 +1,155 @@
+//! The outages of a report by kind of operation and by site, and the time in doubt.
+
+use super::{
+    conditions::printable,
+    group::{Group, sorted},
+    model::{FaultReport, InDoubt, Outage},
+    summary,
+    table::called,
+};
+
+/// The columns of [`rows`]. The first three contain text.
+pub(super) const COLUMNS: [&str; 7] = [
+    "algorithm",
+    "fault",
+    "clients",
+    "writes",
+    "reads",
+    "nodes",
+    "in doubt",
+];
+
+/// Explains the columns.
+pub(super) const LEGEND: &str = "Outages of writes and reads as the clients saw them, the time until the nodes committed again, \
+    and the time for which undecided transactions kept their locks:";
+
+/// The median of one figure of a fault over the repetitions that measured it.
+fn median(group: &Group<'_>, fault: usize, of: impl Fn(&FaultReport) -> Option<f64>) -> f64 {
+    group.detail(|run| of(run.faults.get(fault)?))
+}
+
+fn duration(group: &Group<'_>, fault: usize, of: impl Fn(&FaultReport) -> Option<f64>) -> String {
+    let run = group.first();
+    summary::outage(run, &run.faults[fault], median(group, fault, of))
+}
+
+fn length(outage: Option<Outage>) -> Option<f64> {
+    Some(outage?.ms.unwrap_or(f64::INFINITY))
+}
+
+/// `412 ms (32 locks)`. A fault that met no transaction says nothing about blocking.
+fn in_doubt(group: &Group<'_>, fault: usize) -> Option<String> {
+    fn of(report: &FaultReport) -> Option<InDoubt> {
+        report.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)
+    }
+    let locks = median(group, fault, |report| Some(of(report)?.locks as f64)).round();
+    let time = duration(group, fault, |report| {
+        Some(of(report)?.ms.unwrap_or(f64::INFINITY))
+    });
+    let plural = if locks == 1.0 { "" } else { "s" };
+    (!locks.is_nan()).then(|| format!("{time} ({locks} lock{plural})"))
+}
+
+/// A sentence about the time in doubt after a fault, with a leading space; empty if there was none.
+pub(super) fn in_doubt_sentence(groups: &[&Group<'_>], fault: usize) -> String {
+    let times = groups.iter().filter_map(|group| {
+        Some(format!(
+            "{} with {}",
+            in_doubt(group, fault)?,
+            group.first().title()
+        ))
+    });
+    match times.collect::<Vec<_>>().join(", ") {
+        none if none.is_empty() => none,
+        times => format!(" Transactions stayed in doubt for {times}."),
+    }
+}
+
+/// For each group and fault, one row for all clients and one for each site.
+pub(super) fn rows<'a>(groups: &'a [Group<'a>]) -> Vec<(&'a Group<'a>, Vec<String>)> {
+    let mut rows = Vec::new();
+    for group in sorted(groups).into_iter().filter(|group| group.is_safe()) {
+        for (index, fault) in group.first().faults.iter().enumerate() {
+            if fault.writes.or(fault.reads).is_none() {
+                continue;
+            }
+            let at = fault.planned_s.unwrap_or(fault.at_s);
+            let names = [
+                called(groups, group.first()),
+                printable(&format!("{} {} at {at:.1} s", fault.kind, fault.target)),
+            ];
+            let mut add =
+                |cells: [String; 5]| rows.push((group, [&names[..], &cells[..]].concat()));
+            add([
+                "all".to_owned(),
+                duration(group, index, |report| length(report.writes)),
+                duration(group, index, |report| length(report.reads)),
+                duration(group, index, |report| {
+                    report
+                        .nodes_ms
+                        .or(Some(report.away_ms()).filter(|ms| ms.is_infinite()))
+                }),
+                in_doubt(group, index).unwrap_or_else(|| "–".to_owned()),
+            ]);
+            for (site, outage) in fault.sites.iter().enumerate() {
+                add([
+                    printable(&outage.name),
+                    duration(group, index, |report| {
+                        length(report.sites.get(site)?.writes)
+                    }),
+                    duration(group, index, |report| length(report.sites.get(site)?.reads)),
+                    String::new(),
+                    String::new(),
+                ]);
+            }
+        }
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{
+        group::groups,
+        model::{Report, SiteOutage},
+    };
+
+    #[test]
+    fn an_open_outage_differs_from_an_unmeasured_one() {
+        let mut report: Report =
+            serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
+        assert!(
+            rows(&groups(&report)).is_empty(),
+            "an old report has no such figures"
+        );
+        report.runs.truncate(1);
+        report.runs[0].seconds = 8.0;
+        let fault = &mut report.runs[0].faults[0];
+        (fault.at_s, fault.nodes_ms) = (3.0, Some(15.0));
+        fault.writes = Some(Outage { ms: Some(230.0) });
+        fault.sites = vec![SiteOutage {
+            name: "canada".into(),
+            writes: Some(Outage { ms: None }),
+            reads: None,
+        }];
+        fault.in_doubt = Some(InDoubt {
+            transactions: 4,
+            locks: 8,
+            ms: None,
+        });
+        let groups = groups(&report);
+        let rows = rows(&groups);
+        assert_eq!(
+            rows[0].1[2..],
+            ["all", "230 ms", "–", "15 ms", "> 5000 ms (8 locks)"]
+        );
+        assert_eq!(rows[1].1[2..5], ["canada", "> 5000 ms", "–"]);
+        for output in [report.to_text(), report.to_html()] {
+            assert!(
+                output.contains("canada") && output.contains("(8 locks)"),
+                "{output}"
+            );
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Measures how long the surviving participants hold the locks of the transactions that a fault
+//! interrupted. Three-phase commit and a replicated coordinator exist to bound this time.
+
+use bench::{app::bank::body, report::model::InDoubt};
+use consensus_core::{
+    NodeId, Wire as _,
+    bank::{Operation, Outcome},
+    contract::atomic_commit::Transaction,
+    service::Answer,
+};
+use net_quic::Client;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// A response lists all accounts, so a long wait is polled less often: to within a twentieth.
+const PRECISION: u32 = 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The transactions in each participant's first response after a fault.
+#[derive(Debug, Default)]
+pub(super) struct Undecided {
+    transactions: BTreeSet<Transaction>,
+    locks: u64,
+    remaining: BTreeMap<NodeId, BTreeSet<Transaction>>,
+    last_release: Duration,
+}
+
+impl Undecided {
+    /// Records a participant's undecided transactions, `elapsed` after the fault. Breaks once none
+    /// of its first ones is left.
+    pub(super) fn observe(
+        &mut self,
+        node: NodeId,
+        elapsed: Duration,
+        transactions: &BTreeSet<Transaction>,
+        locks: u64,
+    ) -> ControlFlow<()> {
+        let remaining = self.remaining.entry(node).or_insert_with(|| {
+            self.transactions.extend(transactions);
+            self.locks += locks;
+            transactions.clone()
+        });
+        if !remaining.is_subset(transactions) {
+            remaining.retain(|transaction| transactions.contains(transaction));
+            self.last_release = self.last_release.max(elapsed);
+        }
+        match remaining.is_empty() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    }
+
+    pub(super) fn report(&self) -> InDoubt {
+        let is_resolved = self.remaining.values().all(BTreeSet::is_empty);
+        let mut report = InDoubt::default();
+        (report.transactions, report.locks) = (self.transactions.len() as u64, self.locks);
+        report.ms = is_resolved.then_some(self.last_release.as_secs_f64() * 1000.0);
+        report
+    }
+}
+
+/// Passes a participant's undecided transactions and its number of locks to `observe`, until that
+/// breaks. The node's `in_doubt` counter would not tell old transactions from new ones.
+pub(super) async fn poll(
+    client: Arc<Client>,
+    node: NodeId,
+    mut observe: impl FnMut(&BTreeSet<Transaction>, u64) -> ControlFlow<()>,
+) {
+    let began = Instant::now();
+    loop {
+        let response = client
+            .read_at(node, body(&Operation::Audit {}), RESPONSE_TIMEOUT)
+            .await;
+        if let Ok(Answer::Done(result)) = response
+            && let Ok(Outcome::Holdings {
+                prepared, locks, ..
+            }) = Outcome::decode(result)
+            && observe(&prepared.iter().map(|(id, _)| *id).collect(), locks).is_break()
+        {
+            return;
+        }
+        sleep(POLL_INTERVAL_MIN.max(began.elapsed() / PRECISION)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use consensus_core::Boot;
+
+    #[test]
+    fn the_doubt_ends_with_the_last_interrupted_transaction_at_the_last_participant() {
+        let mut undecided = Undecided::default();
+        let mut observe = |node, ms, sequences: &[u64]| {
+            let transaction = |sequence: &u64| Transaction {
+                coordinator: NodeId(1),
+                boot: Boot(1),
+                sequence: *sequence,
+            };
+            let transactions = sequences.iter().map(transaction).collect();
+            let flow = undecided.observe(
+                NodeId(node),
+                Duration::from_millis(ms),
+                &transactions,
+                sequences.len() as u64,
+            );
+            (flow.is_break(), undecided.report().ms)
+        };
+        assert_eq!(observe(2, 1, &[1, 2]), (false, None));
+        assert_eq!(observe(3, 2, &[2, 3]), (false, None));
+        assert_eq!(observe(2, 100, &[]), (true, None));
+        assert_eq!(observe(3, 200, &[3, 4]), (false, None));
+        assert_eq!(observe(3, 250, &[4, 5]), (true, Some(250.0)));
+        let report = undecided.report();
+        assert_eq!((report.transactions, report.locks), (3, 4));
+    }
+}
