@@ -29,6 +29,14 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// No disk space is kept for the next snapshot or checkpoint (release 0.1.2).
+    LateSnapshot => "late-snapshot",
+    /// A deleted file shrinks before its deletion is durable (release 0.1.2).
+    EarlyShrink => "early-shrink",
+    /// A new segment takes the space that the identity file needs (release 0.1.2).
+    GreedySegment => "greedy-segment",
+    /// Recovery ignores a state on disk unless the log starts at a checkpoint (release 0.1.2).
+    IgnoredState => "ignored-state",
     /// The clock omits suspensions, so a resumed leader trusts an expired lease (`2a391aeb`).
     SuspendedClock => "suspended-clock",
     /// Only a file locks the log, so a node starts twice once that is deleted (`1a3ce2d1`).

@@ -5,6 +5,7 @@ use super::{
     unlinked::Unlinked,
     wal::{FileSystem, LogFile},
 };
+use crate::platform::NodeBug;
 use std::{
     borrow::ToOwned,
     boxed::Box,
@@ -86,7 +87,15 @@ impl Files<'_> {
     pub(super) fn unlink(self, file: &Path) -> io::Result<Option<Unlinked>> {
         let mut open = None;
         once(|| self.0.unlink(file).map(|file| open = file))?;
-        Ok(open.and_then(Unlinked::new))
+        let Some(unlinked) = open.and_then(Unlinked::new) else {
+            return Ok(None);
+        };
+        // Otherwise a power loss could bring the name back with a shorter length, which looks like
+        // damage.
+        if !NodeBug::EarlyShrink.is_planted() {
+            self.sync_parent(file, false).map_err(|(_, error)| error)?;
+        }
+        Ok(Some(unlinked))
     }
 
     /// # Errors

@@ -8,7 +8,14 @@ use super::wal::LogFile;
 use std::boxed::Box;
 
 /// Freeing this many bytes takes about as long as one sync.
-pub(super) const STEP_BYTES: u64 = 1 << 20;
+const STEP_BYTES: u64 = 1 << 20;
+/// Simulated files are small, and would never be freed in steps of the usual size.
+const SIMULATED_STEP_BYTES: u64 = 4 << 10;
+
+/// The bytes to free in one step.
+pub(super) fn step_bytes() -> u64 {
+    crate::platform::simulated().map_or(STEP_BYTES, |_| SIMULATED_STEP_BYTES)
+}
 
 /// An open file that has no name. Dropping it frees the rest of its space at once, as a crash does.
 pub(super) struct Unlinked {
@@ -19,7 +26,7 @@ pub(super) struct Unlinked {
 impl Unlinked {
     /// Returns `None`, and so frees the file, if one step would do that too.
     pub(super) fn new(file: Box<dyn LogFile>) -> Option<Self> {
-        let length = file.length().ok().filter(|length| *length > STEP_BYTES)?;
+        let length = file.length().ok().filter(|length| *length > step_bytes())?;
         Some(Self { file, length })
     }
 

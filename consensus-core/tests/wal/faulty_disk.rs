@@ -89,6 +89,8 @@ pub(crate) struct Faults {
     pub(crate) full_files: bool,
     /// The greatest size of all files together, which the file system also reports.
     pub(crate) capacity: Option<u64>,
+    /// Creating a file needs this much of the capacity to be free, as on XFS.
+    pub(crate) creation_bytes: u64,
     /// This file cannot be read.
     pub(crate) unreadable: Option<PathBuf>,
     /// This directory cannot be synced.
@@ -364,6 +366,13 @@ impl FileSystem for FaultyDisk {
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
         state.begin(Operation::Create)?;
+        if let (Some(capacity), needed @ 1..) = (state.faults.capacity, state.faults.creation_bytes)
+        {
+            let lengths = state.live.values().map(|id| state.contents[*id].live.len());
+            if lengths.sum::<usize>() as u64 + needed > capacity {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
         state.contents.push(Content::default());
         let id = state.contents.len() - 1;
         state.live.insert(file.to_owned(), id);

@@ -8,7 +8,7 @@ use crate::{
 use consensus_core::{
     Lsn,
     storage::{
-        Disk,
+        Append, Disk,
         wal::{OpenError, Options},
     },
 };
@@ -81,4 +81,53 @@ fn a_start_without_any_room_is_rejected() {
     assert!(matches!(rejected, Err(OpenError::Full { .. })));
     full.state().faults.full_from = None;
     assert_eq!(recovered(&full).expect("there is room again"), 3);
+}
+
+/// Regression: the first segment took all the space that its predecessor had freed.
+#[test]
+fn a_node_starts_on_a_full_disk_that_needs_space_to_create_a_file() {
+    const CAPACITY: u64 = 32 << 20;
+    let options = Options {
+        segment_bytes: 512 << 10,
+        ..quiet()
+    };
+    // With the first, the segment comes from the reserve. With the second, it just fits.
+    for (free, creation_bytes) in [(0, 700 << 10), (100 << 10, 200 << 10)] {
+        let (disk, reports) = (formatted(), Reports::default());
+        let mut opened = open_with(&disk, &reports, options).expect("there is room");
+        put(&mut opened.wal, &reports, 1, b"a record");
+        drop(opened);
+        let filler = vec![1; (CAPACITY - size(&disk) - free) as usize];
+        disk.put(&dir().join("../filler"), filler);
+        disk.state().faults.capacity = Some(CAPACITY);
+        disk.state().faults.creation_bytes = creation_bytes;
+        let reports = Reports::default();
+        let mut opened = open_with(&disk, &reports, options).expect("it starts");
+        assert_eq!(opened.records.len(), 1);
+        put(&mut opened.wal, &reports, 2, b"another record");
+    }
+}
+
+/// A follower keeps appending on a full disk, until its reserve is used up too.
+#[test]
+fn a_node_starts_after_its_log_has_filled_the_reserve() {
+    const CAPACITY: u64 = 32 << 20;
+    const RECORDS: usize = 100;
+    let options = Options {
+        segment_bytes: 512 << 10,
+        ..quiet()
+    };
+    let (disk, reports) = (formatted(), Reports::default());
+    let mut opened = open_with(&disk, &reports, options).expect("there is room");
+    let filler = vec![1; (CAPACITY - size(&disk)) as usize];
+    disk.put(&dir().join("../filler"), filler);
+    disk.state().faults.capacity = Some(CAPACITY);
+    for lsn in 1..=RECORDS {
+        let mut append = Append::new(GROUP, Lsn(lsn as u64));
+        append.push(|out| out.extend_from_slice(&[7; 16 << 10]));
+        opened.wal.append(append);
+    }
+    drop(opened);
+    let opened = open_with(&disk, &Reports::default(), options).expect("it starts");
+    assert!((33..RECORDS).contains(&opened.records.len()));
 }

@@ -1,7 +1,7 @@
 //! Deletes snapshot files, and remembers failed deletions in order to retry them.
 
 use super::error::{SnapshotError, io_error};
-use crate::storage::{files::Files, unlinked::STEP_BYTES};
+use crate::storage::{files::Files, unlinked::step_bytes};
 use std::{
     borrow::ToOwned,
     io,
@@ -52,7 +52,7 @@ fn remove(files: Files<'_>, path: &Path) -> io::Result<()> {
             // The log's syncs get their turns between the steps.
             let mut rest = removed?;
             while let Some(file) = rest {
-                rest = file.shrink(STEP_BYTES);
+                rest = file.shrink(step_bytes());
             }
             Ok(())
         }

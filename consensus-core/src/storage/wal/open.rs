@@ -398,7 +398,7 @@ fn begin(
         chain: newest.map_or(0, |newest| newest.chain),
         standings: log.ledger.standings(),
     };
-    let segment = log_dir
+    let mut segment = log_dir
         .make_to_fit(&header)
         .map_err(|trouble| refuse(&dir, trouble))?;
     let identity = Stored {
@@ -408,7 +408,7 @@ fn begin(
         ..stored
     };
     log_dir
-        .identify(identity)
+        .activate(&mut segment, identity)
         .map_err(|trouble| refuse(&dir, trouble))?;
     Ok((segment, newest))
 }

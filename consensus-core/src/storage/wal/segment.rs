@@ -7,6 +7,7 @@ use super::{
         Finished, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
     },
 };
+use crate::platform::NodeBug;
 use crate::storage::{
     DiskFailure,
     direct::{Appender, BLOCK},
@@ -30,6 +31,10 @@ pub(super) const SLACK: u64 = 64 << 10;
 /// The minimum length of the first segment when starting on a full disk. It is enough for the
 /// records that reclaim space.
 const SHORTEST: u64 = 64 << 10;
+
+/// The most bytes that stay unused at the end of a segment while there is no reserve. The next start
+/// frees them, and so has room for its first segment even if the log has filled this one.
+const RESTART_BYTES_MAX: u64 = 2 << 20;
 
 /// Why a write failed.
 #[derive(Debug)]
@@ -77,7 +82,7 @@ pub(super) struct Segment {
     pub(super) seed: u32,
     /// The offset of the next write group.
     pub(super) end: u64,
-    /// The length of the file, unless a large record has extended it.
+    /// The usable length of the file, unless a large record has extended it.
     pub(super) length: u64,
     /// The file has been zero-filled from `end` up to this offset.
     pub(super) zeroed: u64,
@@ -245,6 +250,34 @@ impl LogDir {
         }
         self.sync_names()?;
         self.reserve = true;
+        Ok(())
+    }
+
+    /// Records the new, still empty `segment` in the identity file. If the segment has taken the
+    /// space for that, shortens it: XFS needs hundreds of KiB to create even an empty file.
+    pub(super) fn activate(
+        &mut self,
+        segment: &mut Segment,
+        stored: Stored,
+    ) -> Result<(), WriteFailure> {
+        let mut identified = self.identify(stored);
+        if NodeBug::GreedySegment.is_planted() {
+            return identified;
+        }
+        let shortest = SHORTEST + segment.end;
+        while matches!(identified, Err(WriteFailure::Full)) && segment.length > shortest {
+            // A segment that came from the reserve may be shorter than its first record.
+            let length = (segment.length.min(self.segment_bytes) / 8 * 7).max(shortest);
+            let shortened = segment.file.set_len(length);
+            shortened.map_err(trouble("truncate", &segment.path))?;
+            segment.length = length;
+            identified = self.identify(stored);
+        }
+        identified?;
+        let for_restart = RESTART_BYTES_MAX.min(self.segment_bytes / 2);
+        if !self.reserve && for_restart > SHORTEST + SLACK {
+            segment.length -= for_restart.min(segment.length.saturating_sub(shortest));
+        }
         Ok(())
     }
 

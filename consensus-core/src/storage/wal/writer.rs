@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     GroupId, Lsn,
-    storage::{Append, Completion, DiskFailure, unlinked::STEP_BYTES},
+    storage::{Append, Completion, DiskFailure, unlinked::step_bytes},
     wire::Splices,
 };
 use std::{
@@ -404,7 +404,7 @@ impl Writer {
     fn delete(&mut self) -> Result<(), DiskFailure> {
         let step = match self.state.unsealed {
             // Space must be freed faster than it is used.
-            Some(_) => STEP_BYTES.max(2 * self.state.bytes as u64),
+            Some(_) => step_bytes().max(2 * self.state.bytes as u64),
             None => u64::MAX,
         };
         if !self.log_dir.free(step) {
@@ -465,7 +465,7 @@ impl Writer {
     fn roll(&mut self, length: u64) -> Result<(), WriteFailure> {
         // A segment created in a directory that replaced ours would pass every later check.
         self.check_directory().map_err(WriteFailure::Broken)?;
-        let segment = match self.state.prepared.take() {
+        let mut segment = match self.state.prepared.take() {
             Some(segment) => segment,
             None => {
                 let header = self.next_header();
@@ -479,7 +479,7 @@ impl Writer {
             sequence: self.sequence,
             ..self.log_dir.stored
         };
-        if let Err(trouble) = self.log_dir.identify(stored) {
+        if let Err(trouble) = self.log_dir.activate(&mut segment, stored) {
             self.state.prepared = Some(segment);
             return Err(trouble);
         }
