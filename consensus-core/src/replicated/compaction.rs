@@ -14,7 +14,7 @@
 //! for long.
 
 use super::{
-    COMPACT_EVERY,
+    COMPACT_EVERY, NEGLIGIBLE_BYTES,
     host::{Host, LogAlgorithm},
     log::{Log, Position},
 };
@@ -98,7 +98,11 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// the machine's log.
     pub(super) fn on_reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
         let is_again = core::mem::replace(&mut self.reclaimed, before) == before;
-        let is_costly = self.is_costly();
+        // The request is repeated until it is fulfilled, and a copy for each could fill the disk.
+        let is_costly = self.is_costly()
+            || (!self.may_rewrite
+                && self.log.bytes() > NEGLIGIBLE_BYTES
+                && self.config.compact_every >= COMPACT_EVERY);
         if !is_costly {
             self.reclaim_snapshots(before, effects);
         }

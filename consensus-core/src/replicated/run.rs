@@ -319,9 +319,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         // Every commit after a checkpoint is live, and large checkpoints are far apart. Reclaiming
         // half of the log would rewrite the checkpoint and those commits again and again, so
         // reclaim exactly up to the checkpoint. If the log grows without a new checkpoint, as with
-        // transactions that abort, fall back to the general rule.
+        // transactions that abort, fall back to the general rule. A small checkpoint is treated
+        // alike if much precedes it, because it may have been taken to free disk space.
         if let Some((checkpoint, live)) = hosted.checkpoint()
-            && growth::by_default(live) > 0
+            && (growth::by_default(live) > 0 || self.log.bytes() > live + super::NEGLIGIBLE_BYTES)
         {
             if self.log.lsn_at(0).is_some_and(|oldest| oldest < checkpoint) {
                 if self.log.last >= checkpoint.max(hosted.reclaim) {
@@ -331,7 +332,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 }
                 return;
             }
-            if self.log.bytes() < live.saturating_mul(CHECKPOINT_MULTIPLE_MAX) {
+            if growth::by_default(live) > 0
+                && self.log.bytes() < live.saturating_mul(CHECKPOINT_MULTIPLE_MAX)
+            {
                 return;
             }
         }

@@ -13,12 +13,14 @@ use super::{
     options::Options,
     pending_calls::Over,
     snapshots::Snapshots,
+    space::SpaceBudget,
     stats::Counters,
 };
 use crate::{
     Algorithm, Time,
     service::{
-        Answer, CallId, Group, Manage, Outbox, Refusal, Service, SnapshotOrder, SnapshotReport,
+        Answer, CallId, Compaction, Group, Manage, Outbox, Refusal, Service, SnapshotOrder,
+        SnapshotReport,
     },
 };
 use alloc::{boxed::Box, collections::VecDeque, string::String, vec::Vec};
@@ -33,6 +35,8 @@ use tokio::sync::watch;
 pub(super) struct ServiceRunner<A: Algorithm> {
     service: Box<dyn Service<A> + Send>,
     snapshots: Option<Snapshots>,
+    /// The value that the pump was last given.
+    compaction: Option<Compaction>,
     /// Publishes the membership to the transport.
     group: watch::Sender<Option<Arc<Group>>>,
     /// Set once the state no longer matches the log. Nothing may be applied after that.
@@ -62,6 +66,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             service,
             snapshots,
             group,
+            compaction: None,
             broken: None,
             outbox: Outbox::default(),
             open: 0,
@@ -122,12 +127,27 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.outbox.snapshots.is_empty() {
             self.execute_snapshot_orders(now);
         }
+        self.publish_compaction();
+    }
+
+    /// Tells the pump how much disk space to keep free.
+    fn publish_compaction(&mut self) {
+        if let Some(snapshots) = &self.snapshots {
+            let compaction = self.service.compaction();
+            if mem::replace(&mut self.compaction, compaction) != compaction {
+                snapshots.reports.note_compaction(compaction);
+            }
+        }
     }
 
     /// Executes the service's snapshot orders. Must run before the service gets any other input.
     fn execute_snapshot_orders(&mut self, now: Time) {
         for order in mem::take(&mut self.outbox.snapshots) {
-            let failure = match submit(order, self.snapshots.as_ref()) {
+            let failure = match submit(
+                order,
+                self.snapshots.as_ref(),
+                self.calls.reports().budget(),
+            ) {
                 Ok(None) => None,
                 Ok(Some(report @ SnapshotReport::Opened { .. })) => {
                     let mut report = Some(report);
@@ -202,6 +222,15 @@ impl<A: Algorithm> ServiceRunner<A> {
         if self.calls.reports().is_full() && !self.needs_no_disk_space(&submitted) {
             return self.refuse(submitted.call.id, Refusal::DiskFull);
         }
+        let reports = self.calls.reports();
+        if !reports.budget().admits(submitted.call.body.len())
+            && !self.needs_no_disk_space(&submitted)
+        {
+            // The pump renews the allowance if there is room.
+            reports.ask_to_reclaim();
+            self.counters.refused_busy.add_shared(1);
+            return self.refuse(submitted.call.id, Refusal::Busy);
+        }
         // Operator requests are exempt from the limit: one may be needed to end an overload, and a
         // service handles only one at a time.
         if submitted.manage.is_none() && self.open >= self.calls.open_limit() {
@@ -261,6 +290,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.outbox = Outbox::default();
         }
         self.publish_group();
+        self.publish_compaction();
         if let Some(applied) = self.service.applied() {
             self.counters.applied.set(applied.0);
         }
@@ -373,10 +403,11 @@ enum Broken {
 fn submit(
     order: SnapshotOrder,
     snapshots: Option<&Snapshots>,
+    budget: &Arc<SpaceBudget>,
 ) -> Result<Option<SnapshotReport>, String> {
     Ok(match (order, snapshots) {
         (SnapshotOrder::Keep { manifest, chunks }, Some(snapshots)) => {
-            snapshots.keeper.keep(manifest, chunks);
+            snapshots.keeper.keep(manifest, budget.track(chunks));
             None
         }
         (

@@ -3,9 +3,10 @@
 use super::{
     pump::{Application, Pump},
     snapshots::Reached,
+    space::SpaceGuard,
     transport::Transport,
 };
-use crate::{Algorithm, Input, Lsn, NodeId, Time};
+use crate::{Algorithm, Input, Lsn, NodeId, Time, service::Compaction};
 use alloc::string::String;
 use core::time::Duration;
 use std::sync::atomic::Ordering::SeqCst;
@@ -39,6 +40,7 @@ pub(super) struct Housekeeping {
     pub(super) service_hangs: bool,
     /// The protocol warning that was logged last.
     pub(super) warned: Option<String>,
+    pub(super) space: SpaceGuard,
     /// When a snapshot was last requested.
     asked: Option<Time>,
     /// The start of the current measurement of the write rate, and the bytes written by then.
@@ -78,7 +80,10 @@ impl Housekeeping {
 
     /// When a node wakes only for this work.
     pub(super) fn wake(&self) -> Option<Time> {
-        self.next().map(|due| due + SLACK)
+        match self.space.is_waiting {
+            true => self.next(),
+            false => self.next().map(|due| due + SLACK),
+        }
     }
 
     /// Makes the work due immediately.
@@ -87,7 +92,8 @@ impl Housekeeping {
     }
 
     pub(super) fn is_due(&self, now: Time, appended: u64, leader: Option<NodeId>) -> bool {
-        appended >= self.appended + RECLAIM_BYTES
+        let step = self.space.step_bytes.unwrap_or(RECLAIM_BYTES);
+        appended >= self.appended + step.min(RECLAIM_BYTES)
             || leader != self.leader
             || self.next().is_some_and(|due| due <= now)
     }
@@ -120,6 +126,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 keeper.rests_on(id);
             }
         }
+        self.keep_room(now);
         self.publish(now);
     }
 
@@ -152,6 +159,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.effects.release >= Some(before) {
             return;
         }
+        // Shards decide for themselves when a quiet one is worth rewriting.
+        let has_checkpoints = matches!(reports.compaction(), Some(Compaction::Checkpoint { .. }));
+        if has_checkpoints || self.housekeeping.space.is_waiting {
+            return;
+        }
         // Only a snapshot releases entries of a replicated log, and a quiet group takes its next
         // one too late. The log grows meanwhile through other groups, or through the group's own
         // records, which take a sector each. But if a group has the log to itself and its state is
@@ -159,10 +171,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let disk = &self.records.disk;
         let pays = disk.is_shared() || disk.length().is_none_or(|length| length > reports.size());
         let is_due = pays && (is_old || self.housekeeping.is_quiet(now, self.records.bytes));
-        // Between two snapshots the log grows in proportion to the state. Take the next snapshot
-        // early, while there is still space for it: the last one plus the whole log, at worst.
+        // A service that does not report the size of its next snapshot has no room kept for it. Take
+        // that snapshot early: at worst it is as large as the last one plus the whole log.
         let needed = reports.size() + disk.length().unwrap_or(0);
-        let lacks_space = || disk.free().is_some_and(|free| free < needed + needed / 4);
+        let lacks_space = || {
+            !self.housekeeping.space.is_active
+                && disk.free().is_some_and(|free| free < needed + needed / 4)
+        };
         if (is_due || lacks_space()) && self.housekeeping.may_ask_for_snapshot(now) {
             reports.shorten_log();
         }

@@ -41,6 +41,7 @@ mod reports;
 mod shared;
 mod shared_disk;
 mod snapshots;
+mod space;
 mod stats;
 mod timeout_scaler;
 mod timeouts;

@@ -311,10 +311,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
     }
 
-    /// Calls are taken despite backpressure if the disk is full. They add nothing to it, because
-    /// each is either rejected or needs no space.
+    /// Calls are taken despite backpressure if the disk lacks space. They add nothing to it,
+    /// because each is either rejected or needs no space.
     fn takes_calls(&self, reads: Reads) -> bool {
-        reads == Reads::Everything || self.records.reports.is_full()
+        reads == Reads::Everything
+            || self.records.reports.is_full()
+            || self.housekeeping.space.pauses_log
     }
 
     /// Takes the pending input and handles it as one batch.
@@ -376,6 +378,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.housekeeping.dirty = !nothing_new
             || self.housekeeping.appended < self.records.bytes
             || self.snapshot_dependency.is_waiting()
+            || self.housekeeping.space.is_waiting
             || self.counters.service_busy_ns.get() > 0;
         Ok(Turn::Worked)
     }
@@ -411,7 +414,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             Application::Together(_) => false,
             Application::Apart(channel, _) => channel.is_behind(self.options.events_waiting),
         };
-        if backlog > self.options.disk_backlog || is_behind {
+        if backlog > self.options.disk_backlog || is_behind || self.housekeeping.space.pauses_log {
             return Reads::ControlOnly;
         }
         Reads::Everything
@@ -514,10 +517,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             let input = Input::Receive { from: me, message };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        let log = (reads == Reads::Everything).then_some(&mut self.taken.log);
+        let sizes = self.taken.log.iter().map(|(_, bytes, _)| u64::from(*bytes));
+        let log_max = match reads {
+            Reads::Everything => self.housekeeping.space.messages_max(sizes),
+            _ => 0,
+        };
         self.inputs = 0;
-        for lane in [Some(&mut self.taken.control), log].into_iter().flatten() {
-            let count = lane.len().min(left);
+        for (lane, max) in [
+            (&mut self.taken.control, usize::MAX),
+            (&mut self.taken.log, log_max),
+        ] {
+            let count = lane.len().min(left).min(max);
             left -= count;
             for (from, _, message) in lane.drain(..count) {
                 // A message that can wait was piggybacked on another and does not indicate load.

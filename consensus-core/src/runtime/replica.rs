@@ -328,6 +328,10 @@ where
         self.service.keep_snapshot(now, out);
     }
 
+    fn compaction(&self) -> Option<crate::service::Compaction> {
+        Service::<P>::compaction(&self.service)
+    }
+
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
         self.service.shorten_log(now, out);
     }

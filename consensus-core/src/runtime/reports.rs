@@ -1,6 +1,9 @@
 //! Completion reports from the disk. Only the newest is kept; there is no queue.
 
-use super::event_count::{EventCount, lock};
+use super::{
+    event_count::{EventCount, lock},
+    space::SpaceBudget,
+};
 use crate::{
     GroupId, Lsn,
     storage::{Completion, DiskFailure},
@@ -25,6 +28,7 @@ use tokio::{sync::Notify, time::Instant};
 pub struct Reports {
     group: GroupId,
     shared: Arc<Shared>,
+    budget: Arc<SpaceBudget>,
 }
 
 #[derive(Debug, Default)]
@@ -52,10 +56,21 @@ impl Reports {
     /// Creates an empty receiver that ignores reports about groups other than `group`.
     #[must_use]
     pub fn new(group: GroupId) -> Self {
+        Self::with_budget(group, Arc::default())
+    }
+
+    /// For a group that shares its disk, and therefore its `budget`, with other groups.
+    pub(super) fn with_budget(group: GroupId, budget: Arc<SpaceBudget>) -> Self {
         Self {
             group,
             shared: Arc::default(),
+            budget,
         }
+    }
+
+    #[inline]
+    pub(super) fn budget(&self) -> &Arc<SpaceBudget> {
+        &self.budget
     }
 
     /// The sending end, for the disk.
@@ -93,9 +108,15 @@ impl Reports {
         self.shared.count.load(SeqCst)
     }
 
+    /// Whether the log cannot grow, or must not because the next snapshot needs the space.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.shared.full.load(SeqCst)
+        self.shared.full.load(SeqCst) || self.budget.is_exhausted()
+    }
+
+    /// Wakes the tasks that wait in [`filled`](Self::filled).
+    pub(super) fn notify_filled(&self) {
+        self.shared.filled.notify_waiters();
     }
 
     /// Waits until the disk is full, and returns immediately if it is.
@@ -165,7 +186,7 @@ impl Reports {
         }
         shared.is_awaited.store(true, SeqCst);
         let mut awaited = lock(&shared.awaited);
-        let is_stuck = || shared.has_failed.load(SeqCst) || self.is_full();
+        let is_stuck = || shared.has_failed.load(SeqCst) || shared.full.load(SeqCst);
         while self.durable() < last && !is_stuck() {
             let waited = shared.written.wait(awaited);
             awaited = waited.unwrap_or_else(PoisonError::into_inner);
@@ -180,7 +201,7 @@ impl Reports {
             self.shared.reclaim.store(true, SeqCst);
         }
         if full {
-            self.shared.filled.notify_waiters();
+            self.notify_filled();
         }
         self.shared.wakeups.notify();
         self.notify_waiting_replica();

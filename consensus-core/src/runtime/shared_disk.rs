@@ -1,9 +1,9 @@
 //! One disk for the replicas of many groups. Concurrent appends share one write and one sync.
 
-use super::{event_count::lock, reports::Reports};
+use super::{event_count::lock, reports::Reports, space::SpaceBudget};
 use crate::{
     GroupId, Lsn,
-    storage::{Append, Completion, Disk, DiskFailure, RecordReader, Recovered},
+    storage::{Append, Completion, Disk, DiskFailure, LogUsage, RecordReader, Recovered},
     wire::Splices,
 };
 use alloc::{
@@ -31,6 +31,7 @@ pub struct SharedReports(Arc<Groups>);
 struct Groups {
     reports: RwLock<BTreeMap<GroupId, Reports>>,
     state: Mutex<State>,
+    budget: Arc<SpaceBudget>,
     /// The last record of each replica that stopped on a full disk before that record was written.
     unwritten: Mutex<BTreeMap<GroupId, Lsn>>,
 }
@@ -49,7 +50,7 @@ impl SharedReports {
     }
 
     fn enter(&self, group: GroupId) -> Reports {
-        let reports = Reports::new(group);
+        let reports = Reports::with_budget(group, Arc::clone(&self.0.budget));
         // Hold the lock, so that the new group misses no concurrent report.
         let state = lock(&self.0.state);
         if let Some(failure) = &state.failure {
@@ -73,6 +74,7 @@ impl SharedReports {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         groups.remove(&group);
+        self.0.budget.leave(group);
     }
 }
 
@@ -251,8 +253,9 @@ impl SharedDisk {
     pub fn reclaim(&self) {
         let groups = self.reports.0.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner).clone();
+        let lacks_room = self.reports.0.budget.is_paused();
         for (group, reports) in groups {
-            if lock(&self.common.disk).reclaim(group).is_some() {
+            if lacks_room || lock(&self.common.disk).reclaim(group).is_some() {
                 reports.ask_to_reclaim();
             }
         }
@@ -267,7 +270,7 @@ impl SharedDisk {
     /// Whether the disk is full, so that all groups wait for space.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        lock(&self.reports.0.state).is_full
+        self.reports.0.budget.is_exhausted() || lock(&self.reports.0.state).is_full
     }
 
     /// The number of syncs, if the disk counts them.
@@ -400,6 +403,10 @@ impl Disk for GroupDisk {
 
     fn length(&self) -> Option<u64> {
         lock(&self.common().disk).length()
+    }
+
+    fn usage(&self) -> Option<LogUsage> {
+        lock(&self.common().disk).usage()
     }
 
     fn forbid_downgrade(&mut self) {

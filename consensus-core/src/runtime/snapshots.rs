@@ -5,7 +5,7 @@ use super::event_count::{EventCount, lock};
 use crate::{
     Epoch, Lsn, NodeId,
     contract::replicated_log::{Manifest, SnapshotId},
-    service::{Chunks, SnapshotReport},
+    service::{Chunks, Compaction, SnapshotReport},
 };
 use alloc::{string::String, vec::Vec};
 use core::{fmt, mem};
@@ -36,6 +36,13 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
 
     /// Reports that a durable log record now refers to this snapshot, so older ones may be deleted.
     fn rests_on(&self, id: SnapshotId);
+
+    /// Deletes whatever is no longer needed, because the disk lacks room for the next snapshot. The
+    /// log durably refers to `current`.
+    #[doc(hidden)]
+    fn free_space(&self, current: Option<SnapshotId>) {
+        let _ = current;
+    }
 }
 
 /// Carries reports from a [`SnapshotKeeper`] to its node's service. Create it before the node
@@ -55,6 +62,8 @@ struct ReportsInner {
     size: AtomicU64,
     /// A new snapshot interval, in bytes of commands, that the service has not received yet.
     each: Mutex<Option<usize>>,
+    /// The disk space that the service needs to compact the log.
+    compaction: Mutex<Option<Compaction>>,
     wakeups: OnceLock<Arc<EventCount>>,
 }
 
@@ -90,6 +99,14 @@ impl SnapshotReports {
     /// Records the size of the snapshot that was last stored or restored.
     pub(super) fn note_size(&self, bytes: u64) {
         self.0.size.store(bytes, SeqCst);
+    }
+
+    pub(super) fn note_compaction(&self, compaction: Option<Compaction>) {
+        *lock(&self.0.compaction) = compaction;
+    }
+
+    pub(super) fn compaction(&self) -> Option<Compaction> {
+        *lock(&self.0.compaction)
     }
 
     pub(super) fn size(&self) -> u64 {

@@ -16,6 +16,8 @@ mod snapshot;
 mod waiting;
 
 pub use manage::{Group, Manage};
+#[doc(hidden)]
+pub use snapshot::Compaction;
 pub use snapshot::{Chunks, SnapshotOrder, SnapshotReport};
 
 // Re-exported at the paths that these items had before they moved to `apps`.
@@ -233,6 +235,13 @@ pub trait Service<P: Protocol> {
     /// requested snapshot is being written; such a repeat need not cause another snapshot.
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
         self.keep_snapshot(now, out);
+    }
+
+    /// The disk space that [`shorten_log`](Self::shorten_log) needs, which the driver keeps free.
+    /// `None`, the default, if it is unknown or the call has no effect. Must be cheap.
+    #[doc(hidden)]
+    fn compaction(&self) -> Option<Compaction> {
+        None
     }
 
     /// Sets the number of applied command bytes after which a snapshot is taken. Zero disables

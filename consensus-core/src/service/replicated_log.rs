@@ -16,8 +16,8 @@ mod stored;
 pub use limits::Limits;
 
 use super::{
-    Answer, Applying, Call, CallId, Chunks, Manage, Outbox, Refusal, Service, SnapshotOrder,
-    SnapshotReport, checksum::Checker, manage::Manager,
+    Answer, Applying, Call, CallId, Chunks, Compaction, Manage, Outbox, Refusal, Service,
+    SnapshotOrder, SnapshotReport, checksum::Checker, manage::Manager,
 };
 use crate::{
     ClientId, Epoch, Index, NodeId, Protocol, Sequence, StateMachine, Time, Token,
@@ -79,6 +79,10 @@ pub struct LogService<S> {
     unsaved: Option<usize>,
     /// The size of the last snapshot, which determines a second threshold for `unsaved`.
     saved_bytes: u64,
+    /// Bytes of the applied commands that the last stored snapshot does not cover.
+    growth_bytes: u64,
+    /// The part of `growth_bytes` that the snapshot being written covers.
+    frozen_growth_bytes: u64,
     /// Whether a snapshot has been requested and is to be taken as soon as possible.
     is_wanted: bool,
     /// Whether the requested snapshot must hold the state, so that a checkpoint is not enough.
@@ -135,6 +139,8 @@ impl<S: StateMachine + 'static> LogService<S> {
             },
             unsaved: Some(0),
             saved_bytes: 0,
+            growth_bytes: 0,
+            frozen_growth_bytes: 0,
             is_wanted: false,
             wants_full: false,
             checkpoints: Checkpoints::default(),
@@ -365,6 +371,18 @@ where
         }
     }
 
+    fn compaction(&self) -> Option<Compaction> {
+        let (state_bytes, growth_bytes) = match self.checkpoints.bytes {
+            Some(bytes) => (bytes, 0),
+            None => (self.saved_bytes, self.growth_bytes),
+        };
+        (self.limits.snapshot_bytes > 0).then_some(Compaction::Snapshot {
+            state_bytes,
+            growth_bytes,
+            is_running: self.unsaved.is_none(),
+        })
+    }
+
     fn set_snapshot_bytes(&mut self, bytes: usize) {
         self.limits.snapshot_bytes = bytes;
     }
@@ -382,6 +400,7 @@ where
                     manifest.index,
                     self.applied
                 );
+                self.growth_bytes -= core::mem::take(&mut self.frozen_growth_bytes);
                 self.saved_bytes = manifest.size;
                 self.kept(out);
                 out.requests
@@ -426,6 +445,7 @@ where
                     self.applied
                 );
                 self.saved_bytes = manifest.size;
+                (self.growth_bytes, self.frozen_growth_bytes) = (0, 0);
                 (self.epoch, self.members) = (manifest.epoch, manifest.newest().1.clone());
                 self.manager.applied(self.applied, out);
             }

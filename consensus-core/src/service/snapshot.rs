@@ -48,6 +48,31 @@ impl fmt::Debug for Chunks {
     }
 }
 
+/// The cost in disk space of [shortening the log](super::Service::shorten_log) now.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Compaction {
+    /// The service writes a snapshot file.
+    #[non_exhaustive]
+    Snapshot {
+        /// The size of the last snapshot.
+        state_bytes: u64,
+        /// By how much the state may have grown since: the size of the commands applied.
+        growth_bytes: u64,
+        /// Whether a snapshot is being written.
+        is_running: bool,
+    },
+    /// The service writes a checkpoint into the log.
+    #[non_exhaustive]
+    Checkpoint {
+        /// The size of the checkpoint.
+        state_bytes: u64,
+        /// By how much the checkpoint would shorten the log.
+        obsolete_bytes: u64,
+    },
+}
+
 /// A snapshot command from a service to its driver.
 #[derive(Debug)]
 pub enum SnapshotOrder {

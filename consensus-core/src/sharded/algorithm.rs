@@ -5,7 +5,7 @@ use super::{
     store::{Limits, StoreService},
 };
 use crate::{
-    Algorithm, Boot, Contract, Dependency, Members, NodeId, Timeouts,
+    Algorithm, Boot, Contract, Dependency, Lsn, Members, NodeId, Timeouts,
     admission::{OwnDisk, Roster},
     algorithm::Described,
     contract::atomic_commit::Unresolved,
@@ -104,6 +104,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
             compact_every: chance(1..=60) as usize,
             ..cluster.clone()
         }
+    }
+
+    /// No single record holds the state. The size covers every local replica, wherever its shard
+    /// is hosted.
+    fn checkpoint(&self) -> Option<(Lsn, usize)> {
+        let sizes = self
+            .shards
+            .values()
+            .map(|host| host.protocol.snapshot_bytes());
+        Some((Lsn::ZERO, sizes.sum()))
     }
 
     fn evictions(&mut self) -> impl Iterator<Item = (usize, &mut Eviction)> {

@@ -167,6 +167,27 @@ pub trait Completion: Send + 'static {
     }
 }
 
+/// The disk space that a log has taken and returned since it was opened.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct LogUsage {
+    /// The log grows and shrinks in steps of this size.
+    pub segment_bytes: u64,
+    /// The bytes of all segments, including the deleted ones.
+    pub allocated: u64,
+    /// The bytes of the deleted segments.
+    pub deleted: u64,
+}
+
+impl LogUsage {
+    /// The current size of the log.
+    #[must_use]
+    pub const fn length(&self) -> u64 {
+        self.allocated - self.deleted
+    }
+}
+
 /// A disk, from the driver's side. Dropping it writes and syncs pending records and seals the log.
 pub trait Disk: Send + 'static {
     /// Queues records in order, without blocking.
@@ -225,6 +246,12 @@ pub trait Disk: Send + 'static {
     }
     /// The approximate size of the whole log in bytes, if known.
     fn length(&self) -> Option<u64> {
+        None
+    }
+    /// The log's use of the file system. With this and [`free`](Self::free), the driver keeps room
+    /// for the next snapshot.
+    #[doc(hidden)]
+    fn usage(&self) -> Option<LogUsage> {
         None
     }
     /// Marks the log so that release 0.1.0 refuses to open it. The mark is written soon, and before

@@ -28,6 +28,8 @@ pub(super) struct Checkpoints {
     pub(super) pending: Option<Checkpoint>,
     /// The index of the newest full snapshot that is stored or being written.
     pub(super) full: Index,
+    /// The size of the newest checkpoint. `None` until the state machine has allowed one.
+    pub(super) bytes: Option<u64>,
     /// No full snapshot is taken for a follower before this time.
     retry_at: Time,
 }
@@ -68,10 +70,12 @@ impl<S: StateMachine + 'static> LogService<S> {
         let mut ready = self.checkpoints.pending.take_if(is_durable);
         if self.checkpoints.pending.is_none() {
             let marker = Bytes::from_static(MARKER);
+            let chunks: Vec<_> = [marker].into_iter().chain(self.head()).collect();
+            self.checkpoints.bytes = Some(chunks.iter().map(|chunk| chunk.len() as u64).sum());
             self.checkpoints.pending = Some(Checkpoint {
                 last_command,
                 manifest: self.manifest(SnapshotId::of_checkpoint(self.node, self.applied)),
-                chunks: [marker].into_iter().chain(self.head()).collect(),
+                chunks,
             });
             ready = self.checkpoints.pending.take_if(is_durable).or(ready);
         }

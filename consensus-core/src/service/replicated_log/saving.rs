@@ -28,6 +28,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// Counts `bytes` as applied, and orders a snapshot if one is due or has been requested.
     #[inline]
     pub(super) fn save<P: Protocol>(&mut self, bytes: usize, out: &mut Outbox<P>) {
+        self.growth_bytes += bytes as u64;
         let Some(unsaved) = &mut self.unsaved else {
             return;
         };
@@ -74,6 +75,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     pub(super) fn keep_full<P: Protocol>(&mut self, id: SnapshotId, out: &mut Outbox<P>) {
         self.unsaved = None;
+        self.frozen_growth_bytes = self.growth_bytes;
         (self.checkpoints.full, self.checkpoints.pending) = (self.applied, None);
         let (manifest, chunks) = (self.manifest(id), self.chunks());
         out.snapshots.push(SnapshotOrder::Keep { manifest, chunks });

@@ -387,6 +387,19 @@ impl Hosted {
         }
     }
 
+    /// See [`Store::checkpoint_effect`].
+    pub(super) fn checkpoint_effect(&self) -> (usize, usize) {
+        self.store.checkpoint_effect()
+    }
+
+    /// Logs a checkpoint now, unless the store is still being recovered.
+    pub(super) fn checkpoint(&mut self, requests: &mut Vec<Request>) {
+        if self.waiting.is_none() {
+            let state = self.store.take_checkpoint();
+            self.request(atomic_commit::Request::Checkpoint { state }, requests);
+        }
+    }
+
     /// Reports that the store has applied an outcome.
     fn done(&mut self, transaction: Transaction, votes: Votes, requests: &mut Vec<Request>) {
         let kept = Kept::Log;

@@ -453,6 +453,31 @@ impl Store {
         self.settle(verdicts, votes);
         self.cut_when_drained(votes);
     }
+
+    /// The size of a checkpoint that is taken now, and the bytes by which it shortens the log.
+    pub(super) fn checkpoint_effect(&self) -> (usize, usize) {
+        let size = self.item_bytes + CALL_BYTES * self.calls.len();
+        (size, (self.covers + self.fresh).saturating_sub(size))
+    }
+
+    /// Encodes a checkpoint, whether or not one is due.
+    pub(super) fn take_checkpoint(&mut self) -> Bytes {
+        let (size, _) = self.checkpoint_effect();
+        if !self.applied.is_empty() {
+            self.covered = core::mem::take(&mut self.applied);
+        }
+        let mut out = Vec::with_capacity(size);
+        (self.items.len() as u64).put(&mut out);
+        for (key, item) in &self.items {
+            key.put(&mut out);
+            item.put(&mut out);
+        }
+        let calls = self.recorded.values();
+        let calls = calls.filter_map(|client| Some((*client, self.last_call(*client)?.clone())));
+        calls.collect::<Vec<_>>().put(&mut out);
+        (self.fresh, self.covers) = (0, out.len());
+        out.into()
+    }
 }
 
 /// The vote after a lock conflict. A retry may succeed.
@@ -539,23 +564,11 @@ impl Resource for Store {
         let is_due = self.applied.len() >= self.checkpoint_every || self.fresh >= CHECKPOINT_BYTES;
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
-        let size = self.item_bytes + CALL_BYTES * self.calls.len();
-        let obsolete = (self.covers + self.fresh).saturating_sub(size);
+        let (size, obsolete) = self.checkpoint_effect();
         if !is_due || obsolete < growth::by_default(size) {
             return None;
         }
-        self.covered = core::mem::take(&mut self.applied);
-        let mut out = Vec::with_capacity(size);
-        (self.items.len() as u64).put(&mut out);
-        for (key, item) in &self.items {
-            key.put(&mut out);
-            item.put(&mut out);
-        }
-        let calls = self.recorded.values();
-        let calls = calls.filter_map(|client| Some((*client, self.last_call(*client)?.clone())));
-        calls.collect::<Vec<_>>().put(&mut out);
-        (self.fresh, self.covers) = (0, out.len());
-        Some(out.into())
+        Some(self.take_checkpoint())
     }
 
     fn restore(&mut self, state: Bytes) {

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Boot, DiskId, NodeId, Protocol, Time,
     apps::locks::LockPolicy,
-    service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service},
+    service::{Answer, Call, CallId, Compaction, Manage, Outbox, Refusal, Service},
     sharded::{Event, Request, placement::Placement},
     sorted::SortedMap,
 };
@@ -208,6 +208,25 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
             },
         };
         out.answer(id, Answer::Refused(refusal));
+    }
+
+    /// The shards share one log, which is deleted only from its start, so all of them checkpoint.
+    fn shorten_log(&mut self, _: Time, out: &mut Outbox<P>) {
+        for hosted in self.hosted.values_mut() {
+            hosted.checkpoint(&mut out.requests);
+        }
+    }
+
+    fn compaction(&self) -> Option<Compaction> {
+        let (mut state_bytes, mut obsolete_bytes) = (0, 0);
+        for (size, obsolete) in self.hosted.values().map(Hosted::checkpoint_effect) {
+            state_bytes += size as u64;
+            obsolete_bytes += obsolete as u64;
+        }
+        Some(Compaction::Checkpoint {
+            state_bytes,
+            obsolete_bytes,
+        })
     }
 
     fn next_wake(&self) -> Option<Time> {

@@ -106,6 +106,8 @@ struct Kept {
     found: Result<Manifest, SnapshotError>,
     /// False while only the header and the trailer have been read.
     is_verified: bool,
+    /// The file was found on opening, and has not been stored or received again since.
+    is_inherited: bool,
     /// The file's size when it was last seen intact.
     size: Option<u64>,
     /// Held by every reader of the file.
@@ -176,6 +178,9 @@ impl SnapshotStore {
                 _ => {}
             }
         }
+        for kept in store.lock().values_mut() {
+            kept.is_inherited = true;
+        }
         // Make both the directory's entries and the directory itself durable.
         store.files().sync_dir(dir).map_err(io_error("sync", dir))?;
         let synced = store.files().sync_parent(dir, existed);
@@ -205,6 +210,7 @@ impl SnapshotStore {
             index,
             found,
             is_verified,
+            is_inherited: false,
             size,
             readers,
         };
@@ -246,12 +252,15 @@ impl SnapshotStore {
         self.lock().get(&id).is_some_and(|kept| !kept.is_verified)
     }
 
-    /// The manifest of a snapshot, if it is stored and intact.
+    /// The manifest of a snapshot, if it is stored and intact. The log may refer to it from now on.
     fn intact(&self, id: SnapshotId) -> Option<Manifest> {
         if self.is_unverified(id) {
             self.verify_again(id).ok()?;
         }
-        self.lock().get(&id)?.found.clone().ok()
+        let mut all = self.lock();
+        let kept = all.get_mut(&id)?;
+        kept.is_inherited = false;
+        kept.found.clone().ok()
     }
 
     fn scan(&self, path: &Path) -> Result<Scanner, SnapshotError> {
@@ -545,6 +554,34 @@ impl SnapshotStore {
             .map(|path| self.undeleted.delete(self.files(), path));
         let errors = deleted.filter_map(Result::err).collect::<Vec<_>>();
         errors.into_iter().next().map_or(Ok(gone.len()), Err)
+    }
+
+    /// Deletes the snapshots that an earlier process completed but never recorded in the log. They
+    /// are newer than `current`, which the log durably refers to, so only the next snapshot would
+    /// retire them, and they may occupy its space.
+    ///
+    /// # Errors
+    /// If a deletion fails. It is retried before the next snapshot is written.
+    #[doc(hidden)]
+    pub fn retire_orphans(&self, current: Option<SnapshotId>) -> Result<(), SnapshotError> {
+        // The lock is held throughout, so that no writer reuses a name before its file is deleted.
+        let mut all = self.lock();
+        let after = match current.map(|id| all.get(&id)) {
+            None => Index::ZERO,
+            Some(Some(kept)) if kept.found.is_ok() => kept.index,
+            // An orphan may be the only intact copy of the state.
+            Some(_) => return Ok(()),
+        };
+        let mut result = Ok(());
+        all.retain(|_, kept| {
+            let is_unused = kept.is_inherited && Arc::strong_count(&kept.readers) == 1;
+            let is_orphan = is_unused && kept.index > after && kept.found.is_ok();
+            if is_orphan && let Err(error) = self.undeleted.delete(self.files(), &kept.path) {
+                result = Err(error);
+            }
+            !is_orphan
+        });
+        result
     }
 }
 

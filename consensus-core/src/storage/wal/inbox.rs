@@ -3,7 +3,10 @@
 //! All of the writer's waits are here. On a thread they block. In a simulation they yield until the
 //! next tick and check again.
 
-use super::{super::Append, layout::GroupBuffer};
+use super::{
+    super::{Append, LogUsage},
+    layout::GroupBuffer,
+};
 use crate::{
     GroupId, Lsn,
     platform::{self, Simulated},
@@ -94,8 +97,7 @@ pub(super) struct Inbox {
     wake: Condvar,
     backlog: AtomicUsize,
     syncs: AtomicU64,
-    /// Bytes of all segments.
-    length: AtomicU64,
+    usage: Mutex<LogUsage>,
     long: AtomicBool,
     forbids_downgrade: AtomicBool,
     reclaim: Mutex<BTreeMap<GroupId, Lsn>>,
@@ -308,13 +310,13 @@ impl Inbox {
         }
     }
 
-    pub(super) fn length(&self) -> u64 {
-        self.length.load(Ordering::Relaxed)
+    pub(super) fn usage(&self) -> LogUsage {
+        *locked(&self.usage)
     }
 
     /// Publishes the log's size in bytes and, if given, the groups that are asked to reclaim.
-    pub(super) fn set_length(&self, length: u64, reclaim: Option<BTreeMap<GroupId, Lsn>>) {
-        self.length.store(length, Ordering::Relaxed);
+    pub(super) fn set_usage(&self, usage: LogUsage, reclaim: Option<BTreeMap<GroupId, Lsn>>) {
+        *locked(&self.usage) = usage;
         if let Some(reclaim) = reclaim {
             self.ask(|asked| *asked = reclaim);
         }

@@ -5,7 +5,7 @@ use super::{
     index::{Location, RecordIndex},
     layout::Standing,
 };
-use crate::{GroupId, Lsn};
+use crate::{GroupId, Lsn, storage::LogUsage};
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
@@ -57,6 +57,8 @@ pub(super) struct Ledger {
     asked: Option<ReclaimRequest>,
     /// The estimated number of segments that the last reclaim filled with rewritten records.
     alive: usize,
+    /// The total size of the segments that have been deleted.
+    deleted_bytes: u64,
     pub(super) index: RecordIndex,
     /// The newest write group.
     location: Location,
@@ -84,6 +86,14 @@ impl Ledger {
     /// The total size of all segment files.
     pub(super) fn length(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
+    }
+
+    pub(super) fn usage(&self, segment_bytes: u64) -> LogUsage {
+        LogUsage {
+            segment_bytes,
+            allocated: self.deleted_bytes + self.length(),
+            deleted: self.deleted_bytes,
+        }
     }
 
     /// Records that the records of `group` up to `last` were in segments that have been deleted.
@@ -196,7 +206,7 @@ impl Ledger {
 
     /// Records that the oldest segment was deleted.
     pub(super) fn deleted(&mut self) {
-        self.segments.pop_front();
+        self.deleted_bytes += self.segments.pop_front().map_or(0, |segment| segment.bytes);
     }
 
     /// Starts a reclaim. Returns the groups that keep more than `limit` segments from being

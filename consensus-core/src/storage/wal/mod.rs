@@ -129,7 +129,7 @@ pub use read::{
 };
 pub use recover::TornTail;
 
-use super::{Append, Completion, Disk, GroupRecords, RecordReader, files::Files};
+use super::{Append, Completion, Disk, GroupRecords, LogUsage, RecordReader, files::Files};
 use crate::{ClusterId, GroupId, Lsn, NodeId, platform, wire::Splices};
 use executor::Executor;
 use inbox::{Command, Inbox};
@@ -379,7 +379,11 @@ impl Disk for Wal {
     }
 
     fn length(&self) -> Option<u64> {
-        Some(self.inbox.length())
+        Some(self.inbox.usage().length())
+    }
+
+    fn usage(&self) -> Option<LogUsage> {
+        Some(self.inbox.usage())
     }
 
     fn forbid_downgrade(&mut self) {

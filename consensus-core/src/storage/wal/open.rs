@@ -230,8 +230,8 @@ pub(super) fn open(
         ledger.cut(newest.end);
     }
     ledger.open(segment.number, segment.length);
-    inbox.set_length(
-        ledger.length(),
+    inbox.set_usage(
+        ledger.usage(segment_bytes),
         ledger.reclaim(options.reclaim_segments, log_dir.room(ledger.count())),
     );
     let writer = Writer {

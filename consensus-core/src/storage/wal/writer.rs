@@ -26,6 +26,9 @@ use std::{
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_LAST: Duration = Duration::from_secs(1);
 
+/// The pause between two steps of deleting segments while space is short.
+const URGENT_DELETE_PAUSE: Duration = Duration::from_millis(1);
+
 /// How often the writer checks that its segment is still in the data directory. A check takes two
 /// `stat` calls. Checking before every acknowledgement would save no data, because the directory
 /// can just as well be deleted a moment after the acknowledgement.
@@ -77,6 +80,8 @@ pub(super) struct State {
     /// A segment that is created but not yet recorded in the identity file.
     prepared: Option<Segment>,
     full: bool,
+    /// The log takes much of the available space, so writes may be waiting for its deletions.
+    lacks_space: bool,
     retry_at: Option<Instant>,
     retry_after: Duration,
     /// When to retry failed deletions.
@@ -121,7 +126,11 @@ impl Writer {
             let seal = self.state.unsealed.map(|at| at + self.options.seal_after);
             // Segments are left to delete after a crash, or after a release of several at a time.
             let deletable = self.ledger.deletable();
-            let delete = deletable.map(|_| self.inbox.now() + self.options.seal_after);
+            let pause = match self.state.lacks_space {
+                true => URGENT_DELETE_PAUSE,
+                false => self.options.seal_after,
+            };
+            let delete = deletable.map(|_| self.inbox.now() + pause);
             let timers = [
                 seal,
                 self.state.retry_at,
@@ -456,9 +465,10 @@ impl Writer {
             false => self.log_dir.room(self.ledger.count()),
         };
         let limit = self.options.reclaim_segments;
-        let length = self.ledger.length();
+        self.state.lacks_space = room < 4 * self.ledger.count();
+        let usage = self.ledger.usage(self.log_dir.segment_bytes);
         self.inbox
-            .set_length(length, self.ledger.reclaim(limit, room));
+            .set_usage(usage, self.ledger.reclaim(limit, room));
     }
 
     /// Switches to a new segment. May be retried after [`WriteFailure::Full`].

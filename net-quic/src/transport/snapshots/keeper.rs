@@ -247,6 +247,21 @@ impl SnapshotKeeper for Keeper {
         chunks.map(Chunks::new).map_err(|error| error.to_string())
     }
 
+    fn free_space(&self, current: Option<SnapshotId>) {
+        let transfers = Arc::clone(&self.0);
+        if let Some(shared) = transfers.shared.upgrade() {
+            shared.blocking(move || {
+                if let Some(Err(error)) = transfers.write(|store| store.retire_orphans(current)) {
+                    tracing::warn!("cannot delete an unused snapshot yet: {error}");
+                }
+            });
+        }
+        // An older snapshot is still there if a transfer or a backup was reading it last time.
+        if let Some(id) = current {
+            self.rests_on(id);
+        }
+    }
+
     fn rests_on(&self, id: SnapshotId) {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
