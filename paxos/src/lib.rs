@@ -138,6 +138,7 @@ mod proposer;
 mod reader;
 mod reclaim;
 mod record;
+mod recovery;
 mod status;
 
 pub use backoff::Backoff;

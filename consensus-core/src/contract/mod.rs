@@ -8,6 +8,7 @@
 //! | [`replicated_log`] | a sequence of commands | `multipaxos`, `raft` |
 //! | [`atomic_commit`] | commit or abort | `twophase`, `threephase` |
 
+mod acceptors;
 pub mod atomic_commit;
 mod history;
 mod membership;

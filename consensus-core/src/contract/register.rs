@@ -13,6 +13,8 @@
 //! 4. *Freshness*: a [`Request::Read`] returns a version at least as new as any that was chosen
 //!    before the request was made.
 
+pub use super::acceptors::RegisterRecovery;
+
 use crate::{Field, Token, wire};
 use alloc::vec::Vec;
 use bytes::Bytes;

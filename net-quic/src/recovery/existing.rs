@@ -1,6 +1,6 @@
 //! Bootstraps a cluster from existing data, such as a database or another consensus library.
 
-use super::{RecoveryError, restore};
+use super::{RecoveryError, RecoveryOptions, Source, create_cluster};
 use crate::{ClusterDir, backup::Backup, naming, node::LogProtocol};
 use bytes::Bytes;
 use consensus_core::{
@@ -64,7 +64,12 @@ pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
     }
     let draft = TempDirectory(naming::unfinished(dir));
     let backup = keep::<A, S>(state, &draft.0)?;
-    restore::<A>(&backup, dir, addresses)
+    create_cluster::<A>(
+        Source::Backup(&backup),
+        dir,
+        addresses,
+        RecoveryOptions::default(),
+    )
 }
 
 /// A directory that is removed on drop.

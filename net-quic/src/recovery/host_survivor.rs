@@ -119,6 +119,15 @@ impl HostSurvivor {
     /// If the hosts belong to different clusters or have no group, or if no replica of some group
     /// is intact.
     pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
+        let groups = Self::by_group(hosts)?;
+        let best = groups
+            .iter()
+            .filter_map(|survivors| Survivor::best(survivors));
+        Ok(best.cloned().collect())
+    }
+
+    /// The survivors of each group, at least one. Fails like [`best`](Self::best).
+    pub(super) fn by_group(hosts: &[Self]) -> Result<Vec<Vec<Survivor>>, RecoveryError> {
         if let Some(other) = hosts.iter().find(|host| host.cluster != hosts[0].cluster) {
             let dirs = [hosts[0].dir.clone(), other.dir.clone()];
             return Err(RecoveryError::DifferentClusters(dirs));
@@ -130,12 +139,14 @@ impl HostSurvivor {
         if replicas.is_empty() {
             return Err(RecoveryError::NoGroups);
         }
-        let best = |(group, mut survivors): (_, Vec<_>)| {
+        let check = |(group, mut survivors): (_, Vec<_>)| {
             Survivor::share_session_limit(&mut survivors);
-            let best = Survivor::best(&survivors).cloned();
-            best.ok_or(RecoveryError::GroupLost(group))
+            match survivors.is_empty() {
+                true => Err(RecoveryError::GroupLost(group)),
+                false => Ok(survivors),
+            }
         };
-        replicas.into_iter().map(best).collect()
+        replicas.into_iter().map(check).collect()
     }
 
     /// The data directory.

@@ -6,6 +6,7 @@ use crate::{
     naming,
     node::{GROUP, SNAPSHOTS, disk_state, session_limit},
 };
+use bytes::Bytes;
 use consensus_core::{
     ClusterId, GroupId, Lsn, Wire as _,
     contract::replicated_log::History,
@@ -38,6 +39,8 @@ pub(super) struct SeedData {
     /// The old group's initial session limit, if its nodes recorded it. A snapshot also contains
     /// it.
     pub(super) sessions_max: Option<usize>,
+    /// The encoded records of a register protocol, which has no `history`.
+    pub(super) registers: Option<Vec<Bytes>>,
 }
 
 impl SeedData {
@@ -49,6 +52,7 @@ impl SeedData {
             history: History::of_snapshot(manifest),
             snapshot: Some(backup.clone()),
             sessions_max: None,
+            registers: None,
         }
     }
 }
@@ -77,16 +81,24 @@ pub(super) fn seed<A: Runnable>(
             }
         }
         let history = copy_snapshot(stopped, &dir, identity.cluster, seed_data)?;
-        let records = A::founded_on(&history).ok_or(RecoveryError::NoLog(A::NAME))?;
         let mut batch = Append::new(group, opened.durable(group).next());
-        for record in records {
+        let mut push = |encode: &dyn Fn(&mut Vec<u8>)| {
             if batch.bytes.len() >= BATCH {
                 let next = Append::new(group, batch.last().next());
                 opened
                     .wal
                     .append(forced(std::mem::replace(&mut batch, next)));
             }
-            batch.push(|out| record.encode(out));
+            batch.push(encode);
+        };
+        if let Some(records) = &seed_data.registers {
+            for record in records {
+                push(&|out| out.extend_from_slice(record));
+            }
+        } else {
+            for record in A::founded_on(&history).ok_or(RecoveryError::NoLog(A::NAME))? {
+                push(&|out| record.encode(out));
+            }
         }
         lasts.push((group, batch.last()));
         opened.wal.append(forced(batch));
@@ -94,15 +106,18 @@ pub(super) fn seed<A: Runnable>(
             let written = session_limit::write(&files, &dir, sessions_max);
             written.map_err(failed("writing the session limit into", &dir))?;
         }
-        let marked = disk_state::mark_unstarted(&files, &dir);
-        marked.map_err(failed("marking as new", &dir))?;
+        if seed_data.registers.is_none() {
+            let marked = disk_state::mark_unstarted(&files, &dir);
+            marked.map_err(failed("marking as new", &dir))?;
+        }
         let written = founding.write(&files, &dir);
         written.map_err(failed("writing the initial members into", &dir))?;
     }
     // Dropping the WAL writes and syncs pending appends.
     drop(opened);
     let status = progress.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_durable = |(group, last): &(GroupId, Lsn)| status.durable.get(group) >= Some(last);
+    let is_durable =
+        |(group, last): &(GroupId, Lsn)| status.durable.get(group).unwrap_or(&Lsn::ZERO) >= last;
     match &status.failure {
         None if lasts.iter().all(is_durable) => Ok(()),
         failure => {

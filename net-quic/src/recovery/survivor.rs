@@ -53,7 +53,7 @@ impl Survivor {
     /// [`RecoveryError::Snapshot`] means that the snapshot the log starts from is corrupt or
     /// missing, so most of the node's state is lost. If the log is corrupt,
     /// [`read_damaged`](Self::read_damaged) or the newest snapshot ([`Backup::newest_in`], for
-    /// [`restore`](super::restore)) may still recover some state.
+    /// [`Source::Backup`](super::Source::Backup)) may still recover some state.
     pub fn read<A: Runnable>(dir: &Path) -> Result<Self, RecoveryError> {
         Self::read_log::<A>(dir, false)
     }
@@ -170,7 +170,7 @@ impl Survivor {
     }
 
     /// Copies the group's session limit to survivors whose `sessions` file is missing or corrupt,
-    /// from another survivor of the same group. Without the limit, [`recover`](super::recover)
+    /// from another survivor of the same group. Without the limit, a recovery
     /// may reject a survivor.
     pub fn share_session_limit(survivors: &mut [Self]) {
         let known = survivors.iter().filter_map(|survivor| {
@@ -232,7 +232,7 @@ impl Survivor {
     }
 
     /// Whether the log starts at a checkpoint, so that recovery also needs the state that the
-    /// application keeps on disk; see [`recover_with_state`](super::recover_with_state).
+    /// application keeps on disk; see [`with_state`](super::RecoveryOptions::with_state).
     #[must_use]
     pub fn needs_state(&self) -> bool {
         let snapshot = self.history.snapshot.as_ref();
@@ -280,6 +280,7 @@ impl Survivor {
             history: self.history.clone(),
             snapshot: self.snapshot.clone(),
             sessions_max,
+            registers: None,
         })
     }
 }

@@ -1,24 +1,21 @@
-//! Recovers from a survivor whose state machine keeps its state on disk. The survivor's log starts
-//! at a checkpoint, so the new cluster's initial snapshot is taken from that state.
+//! Recovers from a survivor whose state machine keeps its state on disk. If the survivor's log
+//! starts at a checkpoint or ends before the state, the new cluster's initial snapshot is taken from
+//! that state.
 //!
 //! The sessions are rebuilt from the log entries that the state has applied. Most of these are not
 //! known to be committed, because the commit index is rarely written. They are the right entries
 //! all the same: a protocol delivers nothing while its disk still holds entries that it has
 //! overwritten. Only a damaged log can end before such an overwrite.
 
-use super::{
-    HostSurvivor, RecoveryError, Survivor, existing::TempDirectory, failed, found, group_dir,
-    seed::SeedData,
-};
+use super::{RecoveryError, Survivor, failed, group_dir, seed::SeedData};
 use crate::{
-    ClusterDir,
     backup::Backup,
-    naming,
-    node::{GROUP, LogProtocol, disk_state},
+    node::{LogProtocol, disk_state},
 };
 use consensus_core::{
-    ClusterId, StateMachine, Time,
-    contract::replicated_log::{Event, History, Manifest, SnapshotId},
+    ClusterId, Epoch, Index, StateMachine, Time,
+    contract::replicated_log::{Event, Manifest, Membership, SnapshotId},
+    platform::NodeBug,
     service::{
         Outbox, Service,
         replicated_log::{Limits, LogService},
@@ -28,93 +25,20 @@ use consensus_core::{
         wal::{self, RealFileSystem},
     },
 };
-use std::{
-    fs, io,
-    net::SocketAddr,
-    path::Path,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{fs, path::Path, sync::Arc};
 
-/// Like [`recover`](super::recover), for a state machine that keeps its state
-/// [on disk](StateMachine::make_durable). `state` is the survivor's own state, and is only read.
-/// The nodes of the new cluster start with empty states.
-///
-/// If the state is ahead of the survivor's log, its later commands are recovered too, but all
-/// client sessions expire. So they do if the log is [damaged](Survivor::is_damaged), unless the
-/// state's last command is known to be committed.
-///
-/// # Errors
-/// [`RecoveryError::WrongState`] if `state` is not the survivor's, or is an old copy.
-///
-/// # Panics
-/// If the state machine's snapshot panics.
-pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
+/// The initial state of a new group. If `state` has commands that the survivor's log lacks, it
+/// starts from a snapshot of the state, which is written into `draft`.
+pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     survivor: &Survivor,
     state: S,
-    dir: &Path,
-    addresses: &[SocketAddr],
-) -> Result<ClusterDir, RecoveryError> {
-    let draft = draft_for(dir)?;
-    let seed_data = SeedData {
-        group: GROUP,
-        ..seed_data::<A, S>(survivor, || Ok(state), &draft)?
-    };
-    found::<A>(&AtomicBool::new(false), vec![seed_data], dir, addresses)
-}
-
-/// Like [`recover_groups`](super::recover_groups), for state machines that keep their state on
-/// disk. `open` is called for each [best](HostSurvivor::best) survivor that
-/// [needs](Survivor::needs_state) its state, and returns the state of that group on that node. See
-/// [`recover_with_state`].
-///
-/// # Errors
-/// [`RecoveryError`], also if `open` fails.
-///
-/// # Panics
-/// If a state machine's snapshot panics.
-pub fn recover_groups_with_state<A: LogProtocol, S: StateMachine + 'static>(
-    hosts: &[HostSurvivor],
-    mut open: impl FnMut(&Survivor) -> io::Result<S>,
-    dir: &Path,
-    addresses: &[SocketAddr],
-) -> Result<ClusterDir, RecoveryError> {
-    let (draft, mut groups) = (draft_for(dir)?, Vec::new());
-    for survivor in HostSurvivor::best(hosts)? {
-        groups.push(seed_data::<A, S>(&survivor, || open(&survivor), &draft)?);
-    }
-    found::<A>(&AtomicBool::new(false), groups, dir, addresses)
-}
-
-/// The place for the snapshots of the states, next to the new cluster's directory.
-fn draft_for(dir: &Path) -> Result<TempDirectory, RecoveryError> {
-    match dir.exists() {
-        true => Err(RecoveryError::Exists(dir.to_owned())),
-        false => Ok(TempDirectory(naming::unfinished(dir))),
-    }
-}
-
-/// The initial state of a new group. If the survivor's log starts at a checkpoint, replaces that
-/// with a snapshot of the state, which is written into `draft`.
-fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
-    survivor: &Survivor,
-    open: impl FnOnce() -> io::Result<S>,
-    draft: &TempDirectory,
+    draft: &Path,
 ) -> Result<SeedData, RecoveryError> {
     let mut seed_data = survivor.seed_data()?;
-    let checkpoint = seed_data
-        .snapshot
-        .as_ref()
-        .filter(|_| survivor.needs_state());
-    let (Some(checkpoint), Some(manifest)) = (checkpoint, seed_data.history.snapshot.clone())
-    else {
-        return Ok(seed_data);
-    };
-    let group = survivor.group();
-    let state = open().map_err(failed(
-        "opening the state of",
-        &group_dir(survivor.dir(), group),
-    ))?;
-    check_owner(survivor, &state)?;
+    // A state without commands is empty, whichever log it was opened for.
+    if state.applied() > Index::ZERO {
+        check_owner(survivor, &state)?;
+    }
     let history = &mut seed_data.history;
     if survivor.is_damaged() && state.applied() > survivor.committed() {
         // The records behind the damage may have overwritten any uncommitted entry.
@@ -125,17 +49,30 @@ fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
             .filter_map(|run| run.cut(run.first()..end));
         history.runs = committed.collect();
     }
-    let service = replay::<A, S>(survivor, state, checkpoint, history)?;
-    let index = service.applied();
+    let is_ahead = state.applied() > history.last() && !NodeBug::IgnoredState.is_planted();
+    if !is_ahead && !survivor.needs_state() {
+        return Ok(seed_data);
+    }
+    let service = replay::<A, S>(survivor, state, &seed_data)?;
+    let (index, history) = (service.applied(), &mut seed_data.history);
     let last_run = history.runs.iter().rfind(|run| run.first() <= index);
+    let epoch = match (last_run, &history.snapshot) {
+        (Some(run), _) => run.epoch(),
+        (None, Some(snapshot)) => snapshot.epoch,
+        (None, None) => A::own_epoch(Epoch::of_term(1)),
+    };
+    history.epoch = history.epoch.max(epoch);
     let manifest = Manifest {
         id: SnapshotId(u128::from(index.0)),
         index,
-        epoch: last_run.map_or(manifest.epoch, |run| run.epoch()),
-        ..manifest
+        epoch,
+        // The new cluster has its own members.
+        members: Membership::default(),
+        coming: Vec::new(),
+        size: 0,
     };
 
-    let directory = draft.0.join(group.0.to_string());
+    let directory = draft.join(survivor.group().0.to_string());
     fs::create_dir_all(&directory).map_err(failed("creating", &directory))?;
     let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory, ClusterId::default())?;
     let manifest = store.keep(&manifest, service.frozen())?;
@@ -172,19 +109,27 @@ fn check_owner(survivor: &Survivor, state: &impl StateMachine) -> Result<(), Rec
 fn replay<A: LogProtocol, S: StateMachine + 'static>(
     survivor: &Survivor,
     state: S,
-    checkpoint: &Backup,
-    history: &History,
+    seed_data: &SeedData,
 ) -> Result<LogService<S>, RecoveryError> {
-    let applied = state.applied();
-    let mut service = LogService::new(survivor.node(), state, Limits::default());
-    // The sessions are in the first two chunks.
-    let chunks: Vec<_> = checkpoint.chunks()?.take(2).collect::<Result<_, _>>()?;
+    let (applied, mut limits) = (state.applied(), Limits::default());
+    limits.sessions_max = seed_data.sessions_max.unwrap_or(limits.sessions_max);
+    let mut service = LogService::new(survivor.node(), state, limits);
     let mut out = Outbox::<A>::default();
-    if let Err(reason) = service.restore_sessions(chunks.into_iter(), &mut out) {
-        let reason = format!("{reason}; the state has applied entries up to {applied}");
-        return Err(wrong_state(survivor, reason));
+    if let Some(snapshot) = &seed_data.snapshot {
+        // The sessions are in the first two chunks.
+        let chunks: Vec<_> = snapshot.chunks()?.take(2).collect::<Result<_, _>>()?;
+        if let Err(reason) = service.restore_sessions(chunks.into_iter(), &mut out) {
+            if survivor.needs_state() {
+                let reason = format!("{reason}; the state has applied entries up to {applied}");
+                return Err(wrong_state(survivor, reason));
+            }
+            // The snapshot precedes the first command, and has supplied the session limit. The
+            // state is ahead of the log, so the sessions themselves expire anyway.
+            service.skip_to_state();
+            return Ok(service);
+        }
     }
-    for run in &history.runs {
+    for run in &seed_data.history.runs {
         if let Some(run) = run.cut(run.first()..applied.next()) {
             service.event(Time::ZERO, Event::Committed(run), &mut out);
         }

@@ -1,5 +1,7 @@
 //! Real nodes whose state machine keeps its state on disk, so that checkpoints truncate the log.
 #![allow(clippy::unwrap_used)]
+// The released recovery functions forward to `create_cluster`, so these tests cover both.
+#![allow(deprecated)]
 
 use crate::cluster::{PATIENCE, until};
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use net_quic::{
     backup::{Backup, BackupOptions},
     node::{Host, LogProtocol, ReplicaNode, ReplicaSettings, StartError},
     processes::free_addresses,
-    recovery::{self, HostSurvivor, RecoveryError, Survivor},
+    recovery::{self, HostSurvivor, RecoveryError, RecoveryOptions, Source, Survivor},
     testing::TestCluster,
 };
 use raft::Raft;
@@ -210,6 +212,40 @@ async fn raft_recovers_from_a_survivor_and_its_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn multipaxos_recovers_from_a_survivor_and_its_state() {
     recovers::<MultiPaxos>().await;
+}
+
+/// Regression: without a checkpoint in the log, the state was never looked at.
+async fn recovers_the_newest_state<A: LogProtocol<Options: Send>>() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
+    let old = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
+    let (state, mut survivors) = (Counter::default(), Vec::new());
+    for _ in 0..2 {
+        let node = old.start::<A, _>(NodeId(1), state.clone()).await.unwrap();
+        write(&old, 2).await;
+        node.shutdown().await.unwrap();
+        survivors.push(Survivor::read::<A>(&old.data(NodeId(1))).unwrap());
+    }
+    assert!(!survivors.iter().any(Survivor::needs_state));
+    let new = dir.path().join("one");
+    let new = recovery::recover_with_state::<A, _>(&survivors[0], state.copy(), &new, &addresses);
+    assert_eq!(next_count::<A>(&new.unwrap()).await, 5);
+
+    // The shorter log comes with a state that is ahead of both.
+    let mut newest = state.copy();
+    newest.apply(survivors[1].last().next(), b"");
+    let options = RecoveryOptions::default().with_state::<A, _>(|survivor| {
+        let is_shorter = survivor.last() < survivors[1].last();
+        Ok(Some(if is_shorter { &newest } else { &state }.copy()))
+    });
+    let (source, new) = (Source::Survivors(&survivors), dir.path().join("two"));
+    let new = recovery::create_cluster::<A>(source, &new, &free_addresses(1), options);
+    assert_eq!(next_count::<A>(&new.unwrap()).await, 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_that_is_ahead_of_logs_without_a_checkpoint_is_recovered() {
+    recovers_the_newest_state::<Raft>().await;
+    recovers_the_newest_state::<MultiPaxos>().await;
 }
 
 /// The records behind the damage may have overwritten the entries before it, so these must not be

@@ -7,7 +7,7 @@ use consensus_core::{Index, NodeId, StateMachine, fault::Fault, service::replica
 use net_quic::{
     explain,
     processes::free_addresses,
-    recovery::{self, Survivor},
+    recovery::{self, RecoveryOptions, Source, Survivor},
     simulation::Simulation,
     testing::TestDir,
 };
@@ -92,8 +92,13 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         initial_member.shutdown().await.unwrap();
 
         let survivor = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-        let new = recovery::recover::<Raft>(&survivor, &cluster.scratch("new"), &free_addresses(1))
-            .unwrap();
+        let new = recovery::create_cluster::<Raft>(
+            Source::Survivors(std::slice::from_ref(&survivor)),
+            &cluster.scratch("new"),
+            &free_addresses(1),
+            RecoveryOptions::default(),
+        )
+        .unwrap();
         let recovered = Done::default();
         let node = new.start::<Raft, _>(one, recovered.clone()).await.unwrap();
         until("the new group has it all", || {
@@ -106,8 +111,12 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         // A survivor with a corrupt file is still readable, because another may know the limit.
         fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
         let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
-        let rejected =
-            recovery::recover::<Raft>(&damaged, &cluster.scratch("newer"), &free_addresses(1));
+        let rejected = recovery::create_cluster::<Raft>(
+            Source::Survivors(std::slice::from_ref(&damaged)),
+            &cluster.scratch("newer"),
+            &free_addresses(1),
+            RecoveryOptions::default(),
+        );
         let why = explain(&rejected.unwrap_err());
         assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
 

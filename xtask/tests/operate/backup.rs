@@ -5,7 +5,7 @@ use bytes::Bytes;
 use consensus_core::{ClientId, contract::register::Version, kv};
 use net_quic::{
     backup::Backup,
-    recovery::{self, RecoveryError},
+    recovery::{self, RecoveryError, RecoveryOptions, Source},
 };
 use raft::Raft;
 use rustix::process::{Pid, Signal, kill_process};
@@ -73,7 +73,13 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
         true.into(),
     );
     let into = directory.0.join("stopped");
-    let restored = recovery::restore_unless::<Raft>(&stopped, &whole.unwrap(), &into, &places(1));
+    let options = RecoveryOptions::default().with_cancellation(&stopped);
+    let restored = recovery::create_cluster::<Raft>(
+        Source::Backup(&whole.unwrap()),
+        &into,
+        &places(1),
+        options,
+    );
     assert!(matches!(restored, Err(RecoveryError::Stopped)));
     assert_eq!(directory.named("stopped"), 0, "a copy of the data is left");
 

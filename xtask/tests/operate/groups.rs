@@ -13,7 +13,7 @@ use net_quic::{
     Client, ClusterDir,
     backup::{Backup, BackupError, BackupOptions, GroupsBackup, SnapshotError},
     node::{Host, ReplicaNode, ReplicaSettings},
-    recovery::{self, HostSurvivor},
+    recovery::{self, HostSurvivor, RecoveryOptions, Source},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -333,6 +333,12 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     service.shutdown().await;
     let read = |node| HostSurvivor::read::<MultiPaxos>(&cluster.data(NodeId(node))).unwrap();
     let (hosts, into) = ([1, 2, 3].map(read), directory.0.join("recovered"));
-    recovery::recover_groups::<MultiPaxos>(&hosts, &into, &at).unwrap();
+    recovery::create_cluster::<MultiPaxos>(
+        Source::Hosts(&hosts),
+        &into,
+        &at,
+        RecoveryOptions::default(),
+    )
+    .unwrap();
     holds_everything("recovered", &at).await;
 }

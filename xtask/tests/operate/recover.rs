@@ -317,3 +317,32 @@ fn a_node_with_shards_is_rejected_with_the_remedy() {
     );
     assert_eq!(directory.named("new"), 0);
 }
+
+#[test]
+fn paxos_keeps_every_write_that_a_phase_1_quorum_holds() {
+    let directory = TestDir::new("recover-paxos");
+    let mut old = Cluster::found(&directory, "paxos");
+    let put = |key, value| directory.ended(0, &["kv", key, value, "--config", "old/node-1.toml"]);
+    put("a", "first");
+    // Each survivor misses one write.
+    old.stop_node(3);
+    put("a", "second");
+    old.start_node(3, crate::program().as_ref());
+    old.stop_node(2);
+    put("b", "third");
+    old.kill();
+
+    let addresses = places(1);
+    let into = ["--into", "new", "--at", &listed(&addresses)];
+    let output = directory.ended(2, &[&["recover", "old/data-2"][..], &into].concat());
+    assert!(output.contains("--accept-loss"), "{output}");
+    let survivors = ["recover", "old/data-2", "old/data-3"];
+    let output = directory.ended(0, &[&survivors[..], &into].concat());
+    assert!(output.contains("no acknowledged write is lost"), "{output}");
+
+    let _new = Cluster::start(directory.0.join("new"), addresses);
+    let get = |key| directory.ended(0, &["kv", key, "--config", "new/node-1.toml"]);
+    assert!(get("a").contains("second") && get("b").contains("third"));
+    directory.ended(0, &["kv", "a", "fourth", "--config", "new/node-1.toml"]);
+    assert!(get("a").contains("fourth"));
+}

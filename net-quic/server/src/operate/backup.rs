@@ -16,7 +16,7 @@ use net_quic::{
         Backup, BackupError, BackupOptions, BackupProgress, GroupsBackup, ShardBackup,
         SnapshotError,
     },
-    recovery::{self, RecoveryError},
+    recovery::{self, RecoveryError, RecoveryOptions, Source},
 };
 use std::{
     collections::BTreeMap,
@@ -281,15 +281,17 @@ struct Restore<'a> {
 impl Visitor for Restore<'_> {
     fn visit<A: Runnable>(&mut self) {
         if A::CONTRACT == Contract::ReplicatedLog {
-            let (stopped, dir, places) = (self.stopped, self.dir, self.places);
-            self.result = Some(match self.backup {
-                LogBackup::Single(backup) => {
-                    recovery::restore_unless::<A>(stopped, backup, dir, places)
-                }
-                LogBackup::Groups(backup) => {
-                    recovery::restore_groups_unless::<A>(stopped, backup, dir, places)
-                }
-            });
+            let source = match self.backup {
+                LogBackup::Single(backup) => Source::Backup(backup),
+                LogBackup::Groups(backup) => Source::GroupsBackup(backup),
+            };
+            let options = RecoveryOptions::default().with_cancellation(self.stopped);
+            self.result = Some(recovery::create_cluster::<A>(
+                source,
+                self.dir,
+                self.places,
+                options,
+            ));
         }
     }
 }

@@ -12,6 +12,7 @@ mod newcomer;
 mod reach;
 mod recover;
 mod recover_groups;
+mod recover_registers;
 mod restore_shards;
 pub(crate) mod supported;
 mod transactions;

@@ -1,6 +1,6 @@
 //! `consensus-node recover`: creates a new cluster from the surviving nodes after a loss of quorum.
 
-use super::{layout, recover_groups};
+use super::{layout, recover_groups, recover_registers};
 use crate::{
     exit_status::{DONE, INTERRUPTED, one_line, refusal, refused},
     flags::RecoverFlags,
@@ -10,7 +10,7 @@ use crate::{
     wal,
 };
 use consensus_core::{
-    Contract, GroupId, Index, NodeId,
+    Algorithm as _, Contract, GroupId, Index, NodeId,
     runtime::Runnable,
     sharded,
     storage::{
@@ -22,8 +22,9 @@ use consensus_node_core::registry::{Registry, Visitor};
 use net_quic::{
     ClusterDir,
     backup::Backup,
-    recovery::{self, RecoveryError, Survivor},
+    recovery::{self, RecoveryError, RecoveryOptions, Source, Survivor},
 };
+use paxos::Paxos;
 use std::{
     collections::BTreeSet,
     fs,
@@ -31,7 +32,6 @@ use std::{
     iter,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::atomic::AtomicBool,
 };
 
 /// Runs `recover`.
@@ -46,9 +46,13 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
         named: protocol(&flags.survivors)?,
         result: None,
     };
-    R::each(&mut attempt);
+    if attempt.named.as_deref() == Some(Paxos::NAME) {
+        attempt.result = Some((Paxos::NAME, recover_registers::recover(flags, &places)));
+    } else {
+        R::each(&mut attempt);
+    }
     let (name, founded) = attempt.result.ok_or_else(|| {
-        refusal("these directories do not belong to any known protocol with a replicated log")
+        refusal("these directories do not belong to Paxos or to any known protocol with a replicated log")
     })?;
     if let Err(error) = &founded
         && let Some(RecoveryError::Stopped) = error.downcast_ref()
@@ -94,7 +98,7 @@ fn protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
 }
 
 /// A new cluster and its groups.
-type Recovered = (ClusterDir, Vec<GroupId>);
+pub(super) type Recovered = (ClusterDir, Vec<GroupId>);
 
 struct Attempt<'a> {
     flags: &'a RecoverFlags,
@@ -128,14 +132,17 @@ impl Visitor for Attempt<'_> {
         let founded = read.map_err(unread).and_then(|read| match read {
             Survivors::Single(read) => {
                 report_damage(&read, flags.into.is_some())?;
-                let best = report(&read.survivors)?;
-                create(flags, vec![GroupId::default()], &|stopped, into| {
-                    recovery::recover_unless::<A>(stopped, best, into, places)
-                })
+                report(&read.survivors)?;
+                create::<A>(
+                    flags,
+                    places,
+                    vec![GroupId::default()],
+                    Source::Survivors(&read.survivors),
+                )
             }
-            Survivors::Hosts(read) => create(flags, read.report()?, &|stopped, into| {
-                recovery::recover_groups_unless::<A>(stopped, &read.hosts, into, places)
-            }),
+            Survivors::Hosts(read) => {
+                create::<A>(flags, places, read.report()?, Source::Hosts(&read.hosts))
+            }
         });
         self.result = Some((A::NAME, founded));
     }
@@ -146,25 +153,29 @@ enum Survivors {
     Hosts(recover_groups::Read),
 }
 
-type Recover<'a> = &'a (dyn Fn(&AtomicBool, &Path) -> Result<ClusterDir, RecoveryError> + Sync);
-
 /// Creates the new cluster with `groups`, if the flags ask for it and accept the loss.
-fn create(
+pub(super) fn create<A: Runnable>(
     flags: &RecoverFlags,
+    addresses: &[SocketAddr],
     groups: Vec<GroupId>,
-    recover: Recover<'_>,
+    source: Source<'_>,
 ) -> anyhow::Result<Option<Recovered>> {
     let Some(into) = &flags.into else {
         return Ok(None);
     };
-    if !flags.accept_loss {
+    let is_lossless = matches!(source, Source::Registers(survivors) if survivors.is_quorum());
+    if !flags.accept_loss && !is_lossless {
         return Err(refusal(
             "nothing was written: add --accept-loss to create a new cluster without the entries that may be lost",
         ));
     }
     let step = format!("writing the data directories in {}", into.display());
     let _activity = Activity::begin("recover", step);
-    match interrupt::stoppable(|stopped| recover(stopped, into))? {
+    let created = interrupt::stoppable(|stopped| {
+        let options = RecoveryOptions::default().with_cancellation(stopped);
+        recovery::create_cluster::<A>(source, into, addresses, options.without_quorum())
+    });
+    match created? {
         Ok(cluster) => Ok(Some((cluster, groups))),
         Err(error @ RecoveryError::Stopped) => Err(error.into()),
         Err(error) => Err(refused(error)),
@@ -173,7 +184,7 @@ fn create(
 
 /// The error for an unusable directory. Omits the advice to rejoin, which is impossible without a
 /// quorum.
-fn unread(error: RecoveryError) -> anyhow::Error {
+pub(super) fn unread(error: RecoveryError) -> anyhow::Error {
     match error {
         RecoveryError::Log(error @ OpenError::NotFormatted { .. }) => wal::unread(error),
         error => refusal(advice(one_line(&error.into()), false)),
@@ -276,8 +287,8 @@ fn report_damage(read: &Read, creates: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Prints the entries that survive and those that may be lost, and returns the best survivor.
-fn report(survivors: &[Survivor]) -> anyhow::Result<&Survivor> {
+/// Prints the entries that survive and those that may be lost.
+fn report(survivors: &[Survivor]) -> anyhow::Result<()> {
     if let Some(other) = survivors
         .iter()
         .find(|s| s.cluster() != survivors[0].cluster())
@@ -307,7 +318,7 @@ fn report(survivors: &[Survivor]) -> anyhow::Result<&Survivor> {
     if let Some(advice) = start_instead(directories) {
         crate::output::showln!("{advice}");
     }
-    Ok(best)
+    Ok(())
 }
 
 /// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node

@@ -75,7 +75,7 @@ impl GroupsBackup {
         self.cluster
     }
 
-    /// The backup of each group; at least one. [`restore`](crate::recovery::restore) turns any of
+    /// The backup of each group; at least one. [A restore](crate::recovery::Source::Backup) turns any of
     /// them into a single-group cluster.
     #[must_use]
     pub const fn groups(&self) -> &BTreeMap<GroupId, Backup> {
@@ -86,7 +86,7 @@ impl GroupsBackup {
 impl Client {
     /// Writes the state and the client sessions of every group on the nodes to `file`, while the
     /// cluster keeps serving. Requires an operator certificate.
-    /// [`restore_groups`](crate::recovery::restore_groups) restores it.
+    /// [`create_cluster`](crate::recovery::create_cluster) restores it.
     ///
     /// The backup contains every write that was acknowledged before this call. **It is not a
     /// consistent cut across groups**: they are copied one after another, so of two writes to

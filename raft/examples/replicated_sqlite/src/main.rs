@@ -50,7 +50,7 @@ use database::Database;
 use net_quic::{
     ClusterDir,
     node::ReplicaNode,
-    recovery::{self, Survivor},
+    recovery::{self, RecoveryOptions, Source, Survivor},
 };
 use raft::Raft;
 use std::{
@@ -152,9 +152,11 @@ async fn serve(mut node: ReplicaNode<Raft>) -> Result<(), Box<dyn Error>> {
 }
 
 fn recover(data: &Path, dir: &Path, addresses: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
-    let survivor = Survivor::read::<Raft>(data)?;
-    let database = Database::open(&database_of(data))?;
-    recovery::recover_with_state::<Raft, _>(&survivor, database, dir, addresses)?;
+    let survivors = [Survivor::read::<Raft>(data)?];
+    let mut database = Some(Database::open(&database_of(data))?);
+    let options = RecoveryOptions::default().with_state::<Raft, _>(|_| Ok(database.take()));
+    recovery::create_cluster::<Raft>(Source::Survivors(&survivors), dir, addresses, options)?;
+    let [survivor] = survivors;
     println!("{survivor}; entries that only other nodes had are lost");
     Ok(())
 }

@@ -8,7 +8,7 @@ use net_quic::{
     backup::{Backup, BackupOptions},
     node::ReplicaNode,
     processes::free_addresses,
-    recovery::{self, Survivor},
+    recovery::{self, RecoveryOptions, Source, Survivor},
 };
 use raft::Raft;
 use std::time::Duration;
@@ -128,16 +128,36 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
         let backup = Backup::verify(&file).unwrap();
         for size in [1, 3, 5] {
             let dir = directory.path().join(format!("restored-{size}"));
-            let cluster = recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).unwrap();
+            let cluster = recovery::create_cluster::<Raft>(
+                Source::Backup(&backup),
+                &dir,
+                &free_addresses(size),
+                RecoveryOptions::default(),
+            )
+            .unwrap();
             goes_on(&cluster, size, 20).await;
-            assert!(recovery::restore::<Raft>(&backup, &dir, &free_addresses(size)).is_err());
+            assert!(
+                recovery::create_cluster::<Raft>(
+                    Source::Backup(&backup),
+                    &dir,
+                    &free_addresses(size),
+                    RecoveryOptions::default()
+                )
+                .is_err()
+            );
         }
 
         let read = |node| Survivor::read::<Raft>(&old.data(NodeId(node))).unwrap();
         let survivors = [read(1), read(2), read(3)];
         let best = Survivor::best(&survivors).unwrap();
         let dir = directory.path().join("recovered");
-        let cluster = recovery::recover::<Raft>(best, &dir, &free_addresses(3)).unwrap();
+        let cluster = recovery::create_cluster::<Raft>(
+            Source::Survivors(std::slice::from_ref(best)),
+            &dir,
+            &free_addresses(3),
+            RecoveryOptions::default(),
+        )
+        .unwrap();
         goes_on(&cluster, 3, 30).await;
     });
 }

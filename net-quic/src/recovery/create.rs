@@ -1,0 +1,217 @@
+//! The entry point of every restore and recovery.
+
+use super::{
+    HostSurvivor, RecoveryError, RegisterSurvivors, Survivor,
+    existing::TempDirectory,
+    failed, group_dir,
+    seed::{self, SeedData},
+    with_state,
+};
+use crate::{
+    ClusterDir,
+    backup::{Backup, GroupsBackup},
+    naming,
+    node::{GROUP, LogProtocol},
+};
+use consensus_core::{
+    DiskId, Index, NodeId, StateMachine,
+    contract::replicated_log::{Member, Membership},
+    runtime::Runnable,
+};
+use std::{fmt, io, net::SocketAddr, path::Path, sync::atomic::AtomicBool};
+
+/// The data with which a new cluster starts.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Source<'a> {
+    /// A backup of one group. The new cluster may use either log protocol.
+    Backup(&'a Backup),
+    /// A backup of many groups. Every new node gets a replica of every group, under its old ID.
+    /// Start the nodes as [hosts](ClusterDir::start_host), with all of them as each group's initial
+    /// members.
+    GroupsBackup(&'a GroupsBackup),
+    /// Replicas of one group. All entries of the [best](Survivor::best) are recovered, whether known
+    /// to be committed or not. Entries that no survivor received are lost.
+    Survivors(&'a [Survivor]),
+    /// Nodes with many groups. Each group continues from its own [best](HostSurvivor::best)
+    /// survivor. The new cluster is laid out as for [`GroupsBackup`](Self::GroupsBackup).
+    Hosts(&'a [HostSurvivor]),
+    /// Nodes of a register protocol, such as Paxos.
+    Registers(&'a RegisterSurvivors),
+}
+
+/// Builds a group's initial state from a survivor and its state on disk, using the directory for
+/// temporary files. Returns `None` if the survivor has no state, or one that ends at or before the
+/// index.
+type SeedFromState<'a> =
+    dyn FnMut(&Survivor, Option<Index>, &Path) -> Result<Option<SeedData>, RecoveryError> + 'a;
+
+/// Options of [`create_cluster`].
+#[derive(Default)]
+#[non_exhaustive]
+pub struct RecoveryOptions<'a> {
+    cancelled: Option<&'a AtomicBool>,
+    seed_from_state: Option<Box<SeedFromState<'a>>>,
+    allows_minority: bool,
+}
+
+impl fmt::Debug for RecoveryOptions<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecoveryOptions")
+            .field("cancelled", &self.cancelled)
+            .field("allows_minority", &self.allows_minority)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'a> RecoveryOptions<'a> {
+    /// Fails with [`RecoveryError::Stopped`] once `cancelled` is true, leaving no copy of the data
+    /// behind.
+    #[must_use]
+    pub const fn with_cancellation(mut self, cancelled: &'a AtomicBool) -> Self {
+        self.cancelled = Some(cancelled);
+        self
+    }
+
+    /// For a state machine of protocol `A` that keeps its state
+    /// [on disk](StateMachine::make_durable). `open` is called once for each survivor of each group,
+    /// and returns that replica's state, or `None` if it has none. The states are only read. The
+    /// nodes of the new cluster start with empty states.
+    ///
+    /// If a state is ahead of the best log, its later commands are recovered too, but all client
+    /// sessions expire. So they do if the log is [damaged](Survivor::is_damaged), unless the state's
+    /// last command is known to be committed.
+    #[must_use]
+    pub fn with_state<A: LogProtocol, S: StateMachine + 'static>(
+        mut self,
+        mut open: impl FnMut(&Survivor) -> io::Result<Option<S>> + 'a,
+    ) -> Self {
+        self.seed_from_state = Some(Box::new(move |survivor, after, draft| {
+            let dir = group_dir(survivor.dir(), survivor.group());
+            let state = open(survivor).map_err(failed("opening the state of", &dir))?;
+            let state = state.filter(|state| Some(state.applied()) > after);
+            state
+                .map(|state| with_state::seed_data::<A, S>(survivor, state, draft))
+                .transpose()
+        }));
+        self
+    }
+
+    /// Recovers registers even without a [quorum](RegisterSurvivors::is_quorum), although
+    /// acknowledged writes may be lost.
+    #[must_use]
+    pub const fn without_quorum(mut self) -> Self {
+        self.allows_minority = true;
+        self
+    }
+
+    /// The initial state of the group whose replicas are `survivors`.
+    fn seed_data(
+        &mut self,
+        survivors: &[Survivor],
+        draft: &Path,
+    ) -> Result<SeedData, RecoveryError> {
+        let best = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
+        let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
+        if let Some(other) = survivors.iter().find(|other| origin(other) != origin(best)) {
+            let dirs = [best, other].map(|survivor| group_dir(survivor.dir(), survivor.group()));
+            return Err(RecoveryError::DifferentClusters(dirs));
+        }
+        let Some(seed_from_state) = &mut self.seed_from_state else {
+            return best.seed_data();
+        };
+        let mut seed_data =
+            seed_from_state(best, None, draft)?.map_or_else(|| best.seed_data(), Ok)?;
+        // A node whose log is full keeps applying, so the shortest log may have the newest state.
+        for other in survivors.iter().filter(|other| !std::ptr::eq(*other, best)) {
+            let last = Some(seed_data.history.last());
+            seed_data = seed_from_state(other, last, draft)?.unwrap_or(seed_data);
+        }
+        Ok(seed_data)
+    }
+}
+
+/// Creates a cluster of nodes at `addresses` from `source`, in a directory that does not exist yet.
+/// It may have any number of nodes, regardless of the old cluster.
+///
+/// # Errors
+/// [`RecoveryError`]. No cluster was created, and the source is unchanged.
+///
+/// # Panics
+/// If the snapshot of a [state](RecoveryOptions::with_state) panics.
+#[doc(alias("restore", "recover"))]
+pub fn create_cluster<A: Runnable>(
+    source: Source<'_>,
+    dir: &Path,
+    addresses: &[SocketAddr],
+    mut options: RecoveryOptions<'_>,
+) -> Result<ClusterDir, RecoveryError> {
+    if dir.exists() {
+        return Err(RecoveryError::Exists(dir.to_owned()));
+    }
+    // Holds the snapshots that are taken of states on disk.
+    let draft = TempDirectory(naming::unfinished(dir));
+    let groups = match source {
+        Source::Backup(backup) => vec![SeedData::of_backup::<A>(GROUP, backup)],
+        Source::GroupsBackup(backup) => {
+            let groups = backup.groups().iter();
+            groups
+                .map(|(group, backup)| SeedData::of_backup::<A>(*group, backup))
+                .collect()
+        }
+        Source::Survivors(survivors) => {
+            let mut survivors = survivors.to_vec();
+            Survivor::share_session_limit(&mut survivors);
+            let mut seed_data = options.seed_data(&survivors, &draft.0)?;
+            seed_data.group = GROUP;
+            vec![seed_data]
+        }
+        Source::Hosts(hosts) => {
+            let groups = HostSurvivor::by_group(hosts)?.into_iter();
+            let groups = groups.map(|survivors| options.seed_data(&survivors, &draft.0));
+            groups.collect::<Result<_, _>>()?
+        }
+        Source::Registers(survivors) if survivors.is_quorum() || options.allows_minority => {
+            vec![survivors.seed_data::<A>()?]
+        }
+        Source::Registers(_) => return Err(RecoveryError::NoQuorum),
+    };
+    let never = AtomicBool::new(false);
+    write::<A>(options.cancelled.unwrap_or(&never), groups, dir, addresses)
+}
+
+fn write<A: Runnable>(
+    stopped: &AtomicBool,
+    mut groups: Vec<SeedData>,
+    dir: &Path,
+    addresses: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    let mut snapshots = groups.iter().filter_map(|group| group.snapshot.as_ref());
+    if let Some(checkpoint) = snapshots.find(|found| !found.manifest().id.is_self_contained()) {
+        return Err(RecoveryError::NeedsState(checkpoint.file().to_owned()));
+    }
+    let member = |node| Member {
+        node,
+        disk: DiskId::default(),
+        context: bytes::Bytes::new(),
+    };
+    let nodes = (1..).map(NodeId).take(addresses.len());
+    let members = Membership {
+        voters: nodes.clone().map(member).collect(),
+        ..Membership::default()
+    };
+    for group in &mut groups {
+        group.history = std::mem::take(&mut group.history).founded_by(&members);
+    }
+    let cluster = ClusterDir::at(dir, addresses);
+    let is_new = cluster.create(|making| {
+        for node in nodes {
+            seed::seed::<A>(stopped, &making.data(node), &groups)?;
+        }
+        Ok::<_, RecoveryError>(())
+    })?;
+    match is_new {
+        true => Ok(cluster),
+        false => Err(RecoveryError::Exists(dir.to_owned())),
+    }
+}

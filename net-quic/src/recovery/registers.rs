@@ -1,0 +1,221 @@
+//! Reads the surviving nodes of a register protocol, and merges their values.
+
+use super::{
+    RecoveryError,
+    seed::SeedData,
+    stopped_node::{StoppedNode, read_founding},
+};
+use crate::node::{GROUP, other_groups, permanent};
+use bytes::Bytes;
+use consensus_core::{
+    Boot, DecodeError, Members, NodeId, Wire as _,
+    contract::{register::RegisterRecovery, replicated_log::History},
+    runtime::Runnable,
+    storage::{
+        Recovered,
+        founding::{Founders, Founding},
+        wal::RealFileSystem,
+    },
+};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+/// The newest value of every key on the stopped nodes of a Paxos cluster, read without modifying
+/// them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct RegisterSurvivors {
+    /// One of the directories, for errors.
+    dir: PathBuf,
+    protocol: &'static str,
+    records: Vec<Bytes>,
+    intact: BTreeSet<NodeId>,
+    quorum: Option<usize>,
+    warnings: Vec<String>,
+}
+
+impl RegisterSurvivors {
+    /// Reads the data directories `dirs`, and blocks meanwhile. `options` are those of the old
+    /// cluster; they matter only if no directory records the quorum sizes, as before release 0.1.3.
+    ///
+    /// A damaged log contributes its values up to the damage, but does not count towards the quorum.
+    ///
+    /// # Errors
+    /// If a node is still running, does not run `A`, or belongs to another cluster.
+    pub fn read<A: Runnable + RegisterRecovery>(
+        dirs: &[PathBuf],
+        options: &A::Options,
+    ) -> Result<Self, RecoveryError> {
+        // All are locked at once: a quorum proves nothing if one node could accept more meanwhile.
+        let open = |dir: &PathBuf| Ok((StoppedNode::open(dir)?, read_founding(dir)?));
+        let nodes: Vec<_> = dirs
+            .iter()
+            .map(open)
+            .collect::<Result<_, RecoveryError>>()?;
+        let first = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
+        let (mut acceptors, mut intact, mut warnings) = (Vec::new(), BTreeSet::new(), Vec::new());
+        for (node, founding) in &nodes {
+            let log = &node.log;
+            if log.cluster != first.cluster {
+                return Err(RecoveryError::DifferentClusters([
+                    first.dir.clone(),
+                    log.dir.clone(),
+                ]));
+            }
+            acceptors.push(read_acceptor::<A>(node, founding)?);
+            if let Some(reason) = missing_writes(node, &nodes) {
+                let dir = log.dir.display();
+                warnings.push(format!("{dir} does not count towards the quorum: {reason}"));
+            } else {
+                intact.insert(log.node);
+            }
+        }
+        let members = nodes
+            .iter()
+            .find_map(|(_, founding)| match &founding.founders {
+                Founders::Nodes(members) => Some(members.len()),
+                Founders::Unknown | Founders::InLog => None,
+            });
+        let stored: Vec<_> = dirs
+            .iter()
+            .map(|dir| permanent::read(&RealFileSystem, dir))
+            .collect();
+        // Unreadable settings are unknown. Only those that were never stored are assumed.
+        let settings = if stored.iter().all(|settings| matches!(settings, Ok(None))) {
+            let assumed = A::cluster_settings(options).into_iter();
+            let assumed: Vec<_> = assumed
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect();
+            let listed: Vec<_> = assumed
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            warnings.push(format!(
+                "no directory records the quorum sizes; assuming {}",
+                listed.join(", ")
+            ));
+            Some(assumed.into_iter().collect())
+        } else {
+            stored.into_iter().flatten().flatten().next()
+        };
+        let records = A::merge(&acceptors).map_err(|key| {
+            let reason = format!("the nodes hold different values of key {key:?} under one ballot");
+            invalid(&first.dir, reason)
+        })?;
+        let encode = |record: &A::Record| {
+            let mut bytes = Vec::new();
+            record.encode(&mut bytes);
+            bytes.into()
+        };
+        Ok(Self {
+            dir: first.dir.clone(),
+            protocol: A::NAME,
+            records: records.iter().map(encode).collect(),
+            intact,
+            quorum: members
+                .zip(settings)
+                .and_then(|(members, settings)| A::recovery_quorum(members, &settings)),
+            warnings,
+        })
+    }
+
+    /// Whether the intact nodes are a phase 1 quorum, so that no acknowledged write is lost.
+    #[must_use]
+    pub fn is_quorum(&self) -> bool {
+        self.quorum.is_some_and(|quorum| self.intact() >= quorum)
+    }
+
+    /// The size of a phase 1 quorum. `None` if the files that determine it are missing or damaged.
+    #[must_use]
+    pub const fn quorum(&self) -> Option<usize> {
+        self.quorum
+    }
+
+    /// The number of different nodes that count towards the quorum.
+    #[must_use]
+    pub fn intact(&self) -> usize {
+        self.intact.len()
+    }
+
+    /// The number of keys that have a value.
+    #[must_use]
+    pub const fn keys(&self) -> usize {
+        self.records.len()
+    }
+
+    /// A line for each directory that does not count, and for each assumption.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    pub(super) fn seed_data<A: Runnable>(&self) -> Result<SeedData, RecoveryError> {
+        check_protocol::<A>(&self.dir, self.protocol)?;
+        Ok(SeedData {
+            group: GROUP,
+            history: History::default(),
+            snapshot: None,
+            sessions_max: None,
+            registers: Some(self.records.clone()),
+        })
+    }
+}
+
+/// Why `node` may lack values that it has accepted, if there is a reason.
+fn missing_writes(node: &StoppedNode, all: &[(StoppedNode, Founding)]) -> Option<String> {
+    let log = &node.log;
+    if let Some(problem) = &log.problem {
+        return Some(problem.to_string());
+    }
+    let mut recorded = all
+        .iter()
+        .filter_map(|(_, founding)| founding.disks.get(&log.node));
+    let original = recorded.find(|disk| **disk != log.disk)?;
+    Some(format!("node {} had disk {original}", log.node))
+}
+
+fn read_acceptor<A: Runnable>(node: &StoppedNode, founding: &Founding) -> Result<A, RecoveryError> {
+    let (log, dir) = (&node.log, &node.log.dir);
+    check_protocol::<A>(dir, founding.protocol.as_deref().unwrap_or(A::NAME))?;
+    let groups = other_groups(log).map_err(|error| invalid(dir, error))?;
+    if !groups.is_empty() {
+        return Err(invalid(
+            dir,
+            "it has several groups, and registers are recovered only from single-group nodes",
+        ));
+    }
+    let is_damaged = log.problem.is_some();
+    let records = match node.records([GROUP].into(), is_damaged) {
+        // No prefix of the log is intact.
+        Err(_) if is_damaged => Vec::new(),
+        records => records?.remove(&GROUP).unwrap_or_default(),
+    };
+    let decode = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
+    let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
+    let records = records.map_err(|error| invalid(dir, error))?;
+    // An acceptor's state depends on neither the members nor the options.
+    let members = Members::new([log.node]).map_err(|error| invalid(dir, error))?;
+    let config = A::config(&A::Options::default(), &members, log.node);
+    let config = config.map_err(|error| invalid(dir, error))?;
+    A::recover(config, Boot(0), records).map_err(|error| invalid(dir, error))
+}
+
+fn check_protocol<A: Runnable>(dir: &Path, found: &str) -> Result<(), RecoveryError> {
+    match found == A::NAME {
+        true => Ok(()),
+        false => Err(RecoveryError::OtherProtocol {
+            dir: dir.to_owned(),
+            found: found.to_owned(),
+            expected: A::NAME,
+        }),
+    }
+}
+
+fn invalid(dir: &Path, reason: impl ToString) -> RecoveryError {
+    RecoveryError::Records {
+        dir: dir.to_owned(),
+        reason: reason.to_string(),
+    }
+}
