@@ -5,7 +5,7 @@ use super::{
     seed::SeedData,
     stopped_node::{StoppedNode, read_founding},
 };
-use crate::node::{GROUP, other_groups, permanent};
+use crate::node::{GROUP, check_not_old_copy, other_groups, permanent};
 use bytes::Bytes;
 use consensus_core::{
     Boot, DecodeError, Members, NodeId, Wire as _,
@@ -168,6 +168,9 @@ fn missing_writes(node: &StoppedNode, all: &[(StoppedNode, Founding)]) -> Option
     let log = &node.log;
     if let Some(problem) = &log.problem {
         return Some(problem.to_string());
+    }
+    if let Err(error) = check_not_old_copy(&log.dir) {
+        return Some(crate::explain(&error));
     }
     let mut recorded = all
         .iter()

@@ -8,8 +8,12 @@
 use super::{
     process::Context,
     state::{State, lock},
+    world::World,
 };
-use consensus_core::storage::wal::{FileSystem, LogFile, RealFileSystem};
+use consensus_core::{
+    NodeId,
+    storage::wal::{FileSystem, LogFile, RealFileSystem},
+};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -21,9 +25,54 @@ use std::{
 
 const SECTOR: u64 = 512;
 
-/// The capacity that the disk reports but does not enforce. A node derives its segment size from
+/// The capacity that a disk without a [`Volume`] reports. A node derives its segment size from
 /// it, so short runs fill many segments.
 const CAPACITY: u64 = 4 << 20;
+
+/// Creating a file on a [`Volume`] needs this much free space, as on XFS.
+const CREATION_BYTES: u64 = 32 << 10;
+
+/// A directory whose files together cannot exceed a capacity.
+struct Volume {
+    dir: PathBuf,
+    capacity: u64,
+    used: u64,
+}
+
+/// The total length of the files at or below `path`.
+fn bytes_below(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries
+            .flatten()
+            .map(|entry| bytes_below(&entry.path()))
+            .sum(),
+        Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.len()),
+    }
+}
+
+impl World {
+    /// Puts the data directory `dir` of `machine` on a volume of `capacity` bytes, which its node
+    /// can fill. Call it again to resize the volume.
+    pub fn set_volume(&self, machine: NodeId, dir: &Path, capacity: u64) {
+        self.with_slot(machine, |slot| {
+            let volume = &mut lock(&slot.machine.disk).volume;
+            let before = volume.take().filter(|volume| volume.dir == dir);
+            let used = before.map_or_else(|| bytes_below(dir), |volume| volume.used);
+            let dir = dir.to_owned();
+            *volume = Some(Volume {
+                dir,
+                capacity,
+                used,
+            });
+        });
+    }
+
+    /// The free bytes on the disk of `machine`. `None` if they are unlimited.
+    #[must_use]
+    pub fn free_space(&self, machine: NodeId) -> Option<u64> {
+        self.with_slot(machine, |slot| lock(&slot.machine.disk).available())
+    }
+}
 
 enum Change {
     Write(u64, Vec<u8>),
@@ -97,6 +146,9 @@ pub(super) struct Disk {
     locks_taken: u64,
     /// The free bytes while the disk is nearly full.
     pub(super) free: Option<u64>,
+    volume: Option<Volume>,
+    /// The number of reads that succeed before one fails.
+    pub(super) reads_until_error: Option<u64>,
     /// A trap, and the number of modifying operations that succeed before it.
     pub(super) trap: Option<(Trap, u64)>,
     /// Set when the power has failed: the percentage of unsynced changes that survive.
@@ -122,12 +174,26 @@ impl Disk {
         })))
     }
 
+    fn available(&self) -> Option<u64> {
+        let volume = self.volume.as_ref();
+        let unused = volume.map(|volume| volume.capacity.saturating_sub(volume.used));
+        unused.into_iter().chain(self.free).min()
+    }
+
     /// Accounts for a file whose length changes.
     fn resize(&mut self, from: u64, to: u64) -> io::Result<()> {
+        // No fault has caused this, so it excuses no exit.
+        let exceeds = |volume: &Volume| to > from && volume.used + (to - from) > volume.capacity;
+        if self.volume.as_ref().is_some_and(exceeds) {
+            return Err(ErrorKind::StorageFull.into());
+        }
         if let Some(free) = &mut self.free {
             *free = (*free + from)
                 .checked_sub(to)
                 .ok_or(ErrorKind::StorageFull)?;
+        }
+        if let Some(volume) = &mut self.volume {
+            volume.used = (volume.used + to).saturating_sub(from);
         }
         Ok(())
     }
@@ -273,6 +339,18 @@ impl SimulatedFiles {
         Ok(disk)
     }
 
+    /// Begins a read, unless a fault hits it.
+    fn begin_read(&self) -> io::Result<()> {
+        let mut disk = lock(&self.0.machine.disk);
+        let left = disk.reads_until_error.take();
+        if left == Some(0) {
+            self.0.log("fault: a read fails");
+            return Err(self.0.injected(io::Error::other("simulated read error")));
+        }
+        disk.reads_until_error = left.map(|left| left - 1);
+        Ok(())
+    }
+
     fn hold(&self, guard: Option<Box<dyn Send>>) -> io::Result<Option<Box<dyn Send>>> {
         let mut disk = self.disk()?;
         Ok(guard.map(|guard| {
@@ -285,7 +363,11 @@ impl SimulatedFiles {
 
     fn handle(&self, inode: Option<Arc<Inode>>) -> io::Result<Box<dyn LogFile>> {
         let (files, inode) = (Self(Arc::clone(&self.0)), inode.ok_or(ErrorKind::NotFound)?);
-        Ok(Box::new(SimulatedFile { files, inode }))
+        Ok(Box::new(SimulatedFile {
+            files,
+            inode,
+            is_unlinked: false,
+        }))
     }
 }
 
@@ -312,6 +394,7 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        self.begin_read()?;
         let _disk = self.disk()?;
         RealFileSystem.read(file, limit)
     }
@@ -321,6 +404,10 @@ impl FileSystem for SimulatedFiles {
         if let Some(inode) = disk.inode(file)? {
             disk.change(&inode, Change::Length(0))?;
             return self.handle(Some(inode));
+        }
+        if disk.volume.is_some() {
+            disk.resize(0, CREATION_BYTES)?;
+            disk.resize(CREATION_BYTES, 0)?;
         }
         RealFileSystem.create(file)?;
         let inode = disk.inode(file)?;
@@ -360,16 +447,23 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn remove(&self, file: &Path) -> io::Result<()> {
+        self.unlink(file).map(drop)
+    }
+
+    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
         let mut disk = self.modify(Operation::Remove, 0)?;
         let removed = disk.inode(file)?.ok_or(ErrorKind::NotFound)?;
         fs::remove_file(file)?;
-        disk.resize(removed.length()?, 0)?;
         disk.relinks.push(vec![Relink {
             path: file.to_owned(),
-            before: Some(removed),
+            before: Some(Arc::clone(&removed)),
             after: None,
         }]);
-        Ok(())
+        Ok(Some(Box::new(SimulatedFile {
+            files: Self(Arc::clone(&self.0)),
+            inode: removed,
+            is_unlinked: true,
+        })))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -386,25 +480,48 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        // A node is starting. A power loss or an operator may have changed its files.
+        if let Some(volume) = &mut self.disk()?.volume {
+            volume.used = bytes_below(&volume.dir);
+        }
         self.hold(RealFileSystem.lock_dir(dir)?)
     }
 
     fn capacity(&self, _: &Path) -> io::Result<Option<u64>> {
-        Ok(Some(CAPACITY))
+        let disk = lock(&self.0.machine.disk);
+        Ok(Some(
+            disk.volume
+                .as_ref()
+                .map_or(CAPACITY, |volume| volume.capacity),
+        ))
     }
 
     fn free(&self, _: &Path) -> io::Result<Option<u64>> {
-        Ok(self.disk()?.free)
+        Ok(self.disk()?.available())
     }
 }
 
 struct SimulatedFile {
     files: SimulatedFiles,
     inode: Arc<Inode>,
+    /// The file has no name, so closing it frees its space.
+    is_unlinked: bool,
+}
+
+impl Drop for SimulatedFile {
+    fn drop(&mut self) {
+        if self.is_unlinked
+            && let Ok(length) = self.inode.length()
+        {
+            // Freeing space cannot fail.
+            let _ = lock(&self.files.0.machine.disk).resize(length, 0);
+        }
+    }
 }
 
 impl LogFile for SimulatedFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.files.begin_read()?;
         self.inode.file.read_at(bytes, offset)
     }
 

@@ -34,7 +34,8 @@ impl World {
     ///
     /// Some kinds do more here than in other tools. Half of the pauses are suspensions, during
     /// which the monotonic clock stops. `torn` cuts the power at one of the next file operations,
-    /// and `eio` fails one. `slow` delays applications, snapshots and other blocking work. `skew`
+    /// and `eio` fails one of them and one read.
+    /// `slow` delays applications, snapshots and other blocking work. `skew`
     /// makes the wall clock jump.
     pub const FAULTS: &[FaultKind] = {
         use FaultKind::*;
@@ -304,7 +305,13 @@ impl World {
                 // Sometimes much later, to reach the rarer operations of snapshots and segments.
                 let within = TRAP_WITHIN << self.random(0..=3);
                 disk.trap = Some((trap, self.random(0..=within)));
-                Box::new(|slot| lock(&slot.machine.disk).trap = None)
+                if matches!(trap, Trap::Error) {
+                    disk.reads_until_error = Some(self.random(0..=TRAP_WITHIN));
+                }
+                Box::new(|slot| {
+                    let mut disk = lock(&slot.machine.disk);
+                    (disk.trap, disk.reads_until_error) = (None, None);
+                })
             }
             Fault::Enospc(_) => {
                 disk.free = Some(self.random(0..=1) * self.random(0..=16 << 10));

@@ -33,6 +33,23 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
     }
 }
 
+/// Regression: the log took the space that the next snapshot or checkpoint needed.
+#[test]
+fn a_large_state_is_overwritten_on_small_volumes() {
+    for kind in ["raft", "multipaxos --groups 3", "twophase --shards 3"] {
+        let runs = runs(&format!(
+            "--algorithm {kind} --nodes 3 --faults enospc --seeds 1"
+        ));
+        for property in ["room_for_compaction", "starts_on_a_full_disk"] {
+            assert!(
+                runs[0]["checks"][property].as_u64() > Some(0),
+                "{}",
+                runs[0]
+            );
+        }
+    }
+}
+
 #[test]
 fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
     let line = "sim --whole-node --algorithm raft --seed 1 --faults kill --operations 100 --trace";

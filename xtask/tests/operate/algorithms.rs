@@ -33,7 +33,7 @@ const WHILE_STOPPED: &[Row] = &[
     ("node --check CONFIG", &[]),
     ("wal old/data-1", &[]),
     ("restore saved new --at SPARE", &[(FIXED, "saved"), ("shards", "init DIR --shards")]),
-    ("recover old/data-1", &[(FIXED, "replicated log"), ("shards", "restore a backup")]),
+    ("recover old/data-1", &[("twophase threephase", "replicated log"), ("shards", "restore a backup")]),
     ("node --rejoin old CONFIG", &[(FIXED, "fixed members"), (LOGS, "other node"), ("shards", "other node")]),
 ];
 

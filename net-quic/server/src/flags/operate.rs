@@ -349,7 +349,8 @@ impl RestoreFlags {
 ///
 /// First shows what each survivor holds, which is the most up to date, and what may be lost. The
 /// survivors' directories are not modified. Each of several groups continues from its own best
-/// survivor. Shards cannot be recovered: restore a backup.
+/// survivor. Paxos loses nothing if the survivors are a phase 1 quorum. Shards cannot be recovered:
+/// restore a backup.
 ///
 /// Exit status: 0 on success; 2 if a survivor cannot be read, or the data loss was not accepted.
 #[derive(Args, Clone, Debug)]

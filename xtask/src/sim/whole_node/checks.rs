@@ -1,20 +1,19 @@
-//! The checks at the end of a run: convergence, equal replicas, restore and recovery.
+//! The checks at the end of a run: convergence, equal replicas and restore.
 
 use super::{
     LIVENESS, POLL_INTERVAL,
     backups::{BackupFile, TakenBackup},
     clients::{self, History},
     cluster::{Cluster, setup_failed},
-    starter::Application,
     violation,
 };
 use bytes::Bytes;
-use consensus_core::{Contract, GroupId, NodeId, Time, Violation, Wire as _, kv};
+use consensus_core::{GroupId, NodeId, Time, Violation, Wire as _, kv};
 use net_quic::{
     Client, ClusterDir,
     backup::{Backup, GroupsBackup},
     explain,
-    recovery::Survivor,
+    recovery::{RecoveryOptions, Source},
 };
 use serde_json::Value;
 use std::time::Duration;
@@ -87,7 +86,7 @@ pub(super) async fn backup_restores(
             let file = &Backup::verify(file.file()).map_err(|error| failed(&error))?;
             let restored = cluster.successor(None, |dir, at| {
                 launcher
-                    .restore(file, dir, at)
+                    .create_cluster(Source::Backup(file), dir, at, RecoveryOptions::default())
                     .map_err(|error| failed(&error))
             })?;
             (restored, vec![(*group, Some(file.manifest().index.0))])
@@ -101,7 +100,12 @@ pub(super) async fn backup_restores(
             }
             let restored = cluster.successor(cluster.hosted, |dir, at| {
                 launcher
-                    .restore_groups(&file, dir, at)
+                    .create_cluster(
+                        Source::GroupsBackup(&file),
+                        dir,
+                        at,
+                        RecoveryOptions::default(),
+                    )
                     .map_err(|error| failed(&error))
             })?;
             let groups = file.groups().iter();
@@ -130,52 +134,10 @@ pub(super) async fn backup_restores(
     .await
 }
 
-/// Sometimes stops all nodes and recovers a new cluster from the best of their disks. It must hold
-/// every acknowledged write.
-pub(super) async fn cluster_recovers(
-    cluster: &Cluster,
-    history: &History,
-) -> Result<(), Violation> {
-    const PROPERTY: &str = "recovery_keeps_writes";
-    let launcher = &cluster.launcher;
-    // A state on disk would need `recover_with_state`.
-    let is_on_disk = launcher.application() == Application::StateOnDisk;
-    if launcher.contract() != Contract::ReplicatedLog || is_on_disk || !cluster.one_in(3) {
-        return Ok(());
-    }
-    let began = history.now(cluster);
-    cluster.stop().await;
-    let failed = |error| violation(PROPERTY, explain(&error));
-    let dirs = cluster
-        .members()
-        .into_iter()
-        .map(|node| cluster.dir.data(node));
-    let recovered = cluster.successor(cluster.hosted, |dir, at| {
-        if cluster.hosted.is_some() {
-            let hosts: Result<Vec<_>, _> = dirs.map(|data| launcher.read_host(&data)).collect();
-            let recovered = hosts.and_then(|hosts| launcher.recover_groups(&hosts, dir, at));
-            return recovered.map_err(failed);
-        }
-        let survivors = dirs.map(|data| launcher.read_survivor(&data));
-        let mut survivors = survivors.collect::<Result<Vec<_>, _>>().map_err(failed)?;
-        Survivor::share_session_limit(&mut survivors);
-        let best = Survivor::best(&survivors);
-        let best = best.ok_or_else(|| violation(PROPERTY, "no survivor is the best"))?;
-        launcher.recover(best, dir, at).map_err(failed)
-    })?;
-    let groups: Vec<_> = cluster
-        .groups()
-        .into_iter()
-        .map(|group| (group, None))
-        .collect();
-    let during = || (began, history.now(cluster));
-    compare(&recovered, history, &groups, &during, PROPERTY).await
-}
-
 /// Adds the contents of `successor` to the history as reads `during` some time, checks the history
 /// again, and stops `successor`. For each of its groups, `origins` has the group of the history and
 /// the log index, if any, that replaces the index of the reads.
-async fn compare(
+pub(super) async fn compare(
     successor: &Cluster,
     history: &History,
     origins: &[(GroupId, Option<u64>)],

@@ -1,13 +1,25 @@
-//! Damages the files of a stopped node, which must then reject its disk or be unaffected.
+//! Damages the files of a node, which must then reject its disk or be unaffected.
 
 use super::cluster::Cluster;
-use consensus_core::storage::wal;
+use consensus_core::{NodeId, storage::wal};
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 const SECTOR: usize = 512;
+
+/// Damages one file of `node`, lets it run for a while, and kills it. It may fail meanwhile, but
+/// must not apply or send anything damaged.
+pub(super) async fn inflict_while_running(cluster: &Cluster, node: NodeId) -> io::Result<()> {
+    cluster.bad_disk.set(Some(node));
+    inflict(cluster, &cluster.dir.data(node))?;
+    tokio::time::sleep(Duration::from_millis(cluster.random(100..=3000))).await;
+    cluster.world.crash(cluster.config(node).machine).await;
+    cluster.count_procedure("damage a running node");
+    Ok(())
+}
 
 /// Damages one file in the data directory `data`.
 pub(super) fn inflict(cluster: &Cluster, data: &Path) -> io::Result<()> {

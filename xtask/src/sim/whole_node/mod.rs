@@ -16,7 +16,9 @@ mod mistakes;
 mod monitoring;
 mod operator;
 mod program;
+mod recovery;
 mod replica;
+mod space;
 mod starter;
 
 pub(super) use program::{Launcher, launcher};
@@ -267,5 +269,6 @@ async fn scenario(
     for backup in backup.into_iter().chain(last_backup) {
         checks::backup_restores(cluster, &history, backup).await?;
     }
-    checks::cluster_recovers(cluster, &history).await
+    recovery::cluster_recovers(cluster, &history).await?;
+    space::small_volumes_suffice(cluster, faults).await
 }

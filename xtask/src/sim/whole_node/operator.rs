@@ -256,9 +256,15 @@ impl<'a> Operator<'a> {
     async fn damage_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
         let machine = cluster.config(node).machine;
-        world.stop(machine).await;
         let data = cluster.dir.data(node);
-        damage::inflict(cluster, &data).map_err(setup_failed)?;
+        if cluster.one_in(3) {
+            damage::inflict_while_running(cluster, node)
+                .await
+                .map_err(setup_failed)?;
+        } else {
+            world.stop(machine).await;
+            damage::inflict(cluster, &data).map_err(setup_failed)?;
+        }
         if cluster.launcher.contract() == Contract::ReplicatedLog {
             // `consensus-node recover` may reject a damaged disk, but must not panic on it.
             let salvaged = cluster.launcher.salvage(&data, cluster.hosted.is_some());

@@ -7,6 +7,7 @@ use super::{
     cluster::{Cluster, MEMBERS_MAX, Signal},
     mistakes,
     monitoring::Scraper,
+    space::SmallNode,
     starter::{self, AnyReplica, Application, Starter},
 };
 use bench::ready_made;
@@ -23,11 +24,9 @@ use consensus_node::{
 };
 use futures_util::future::{LocalBoxFuture, select_all};
 use net_quic::{
-    ClusterDir, LinkControl,
-    backup::{Backup, GroupsBackup},
-    explain,
+    ClusterDir, LinkControl, explain,
     node::{self, Host, Joins, ReplicaSettings, Settings, StartError},
-    recovery::{self, HostSurvivor, RecoveryError, Survivor},
+    recovery::{self, HostSurvivor, RecoveryError, RecoveryOptions, Source, Survivor},
     simulation::Node,
 };
 use std::{cell::Cell, error::Error, net::SocketAddr, path::Path, rc::Rc, time::Duration};
@@ -52,14 +51,23 @@ pub(crate) trait Launcher {
         node: NodeId,
         process: Node,
     ) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>>;
-    fn restore(&self, backup: &Backup, dir: &Path, at: &[SocketAddr]) -> NewCluster;
+    /// Like `serve`, without drawn options.
+    fn serve_with_defaults<'a>(
+        &'a self,
+        node: &'a SmallNode,
+        process: Node,
+    ) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>>;
+    fn create_cluster(
+        &self,
+        source: Source<'_>,
+        dir: &Path,
+        at: &[SocketAddr],
+        options: RecoveryOptions<'_>,
+    ) -> NewCluster;
     fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError>;
-    fn recover(&self, survivor: &Survivor, dir: &Path, at: &[SocketAddr]) -> NewCluster;
-    fn restore_groups(&self, backup: &GroupsBackup, dir: &Path, at: &[SocketAddr]) -> NewCluster;
     fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError>;
     /// The last entry of each group that a recovery could take from a disk that may be damaged.
     fn salvage(&self, data: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError>;
-    fn recover_groups(&self, hosts: &[HostSurvivor], dir: &Path, at: &[SocketAddr]) -> NewCluster;
 }
 
 type NewCluster = Result<ClusterDir, RecoveryError>;
@@ -380,20 +388,28 @@ impl<A: Runnable> Launcher for Program<A> {
         Box::pin(self.run(cluster, node, process))
     }
 
-    fn restore(&self, backup: &Backup, dir: &Path, at: &[SocketAddr]) -> NewCluster {
-        recovery::restore::<A>(backup, dir, at)
+    fn serve_with_defaults<'a>(
+        &'a self,
+        node: &'a SmallNode,
+        process: Node,
+    ) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>> {
+        let mut options = A::Options::default();
+        (self.adjust)(&mut options);
+        Box::pin(node.serve::<A>(options, process))
+    }
+
+    fn create_cluster(
+        &self,
+        source: Source<'_>,
+        dir: &Path,
+        at: &[SocketAddr],
+        options: RecoveryOptions<'_>,
+    ) -> NewCluster {
+        recovery::create_cluster::<A>(source, dir, at, options)
     }
 
     fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError> {
         Survivor::read::<A>(data)
-    }
-
-    fn recover(&self, survivor: &Survivor, dir: &Path, at: &[SocketAddr]) -> NewCluster {
-        recovery::recover::<A>(survivor, dir, at)
-    }
-
-    fn restore_groups(&self, backup: &GroupsBackup, dir: &Path, at: &[SocketAddr]) -> NewCluster {
-        recovery::restore_groups::<A>(backup, dir, at)
     }
 
     fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError> {
@@ -406,9 +422,5 @@ impl<A: Runnable> Launcher for Program<A> {
             false => vec![Survivor::read_damaged::<A>(data)?],
         };
         Ok(survivors.iter().map(Survivor::last).collect())
-    }
-
-    fn recover_groups(&self, hosts: &[HostSurvivor], dir: &Path, at: &[SocketAddr]) -> NewCluster {
-        recovery::recover_groups::<A>(hosts, dir, at)
     }
 }

@@ -205,6 +205,19 @@ impl Replicas {
         store
     }
 
+    /// The state on disk of a stopped replica, for a recovery.
+    pub(super) fn stopped(&self, cluster: &Cluster, group: GroupId, node: NodeId) -> Option<Store> {
+        let file = Arc::clone(self.files.borrow().get(&(group, node))?);
+        let state = Mutex::new(lock(&file).written.clone());
+        Some(Store {
+            node,
+            disk: disk_of(cluster, node),
+            state,
+            file: Some(file),
+            history: self.history(group),
+        })
+    }
+
     /// Deletes the states of `node` that belong to an earlier disk. Returns whether there was one.
     pub(super) fn delete_foreign_states(&self, cluster: &Cluster, node: NodeId) -> bool {
         let (disk, mut files) = (disk_of(cluster, node), self.files.borrow_mut());

@@ -1,0 +1,147 @@
+//! Recovers a new cluster from the disks of some stopped nodes, as `consensus-node recover` does.
+
+use super::{
+    checks,
+    clients::{self, History},
+    cluster::Cluster,
+    starter::Application,
+    violation,
+};
+use bytes::Bytes;
+use consensus_core::{
+    Algorithm as _, Contract, GroupId, NodeId, StateMachine as _, Violation, Wire as _,
+    contract::register::Version,
+    fault::{Fault, Target},
+    kv,
+};
+use multipaxos::MultiPaxos;
+use net_quic::{
+    ClusterDir, explain,
+    recovery::{RecoveryError, RecoveryOptions, RegisterSurvivors, Source, Survivor},
+};
+use paxos::Paxos;
+use raft::Raft;
+use std::{net::SocketAddr, path::Path, time::Duration};
+use tokio::time::sleep;
+
+const PROPERTY: &str = "recovery_keeps_writes";
+
+/// A key that the workloads ignore, and its group.
+const LATE_KEY: &[u8] = b"late";
+const LATE_GROUP: GroupId = GroupId(0);
+
+/// Sometimes stops all nodes and recovers a new cluster. It must hold every acknowledged write
+/// that the survivors have, in their logs or in their states.
+pub(super) async fn cluster_recovers(
+    cluster: &Cluster,
+    history: &History,
+) -> Result<(), Violation> {
+    let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
+    let is_on_disk = cluster.launcher.application() == Application::StateOnDisk;
+    if !(is_log || cluster.launcher.name() == Paxos::NAME) || !cluster.one_in(2) {
+        return Ok(());
+    }
+    let (began, mut survivors) = (history.now(cluster), cluster.members());
+    let first = cluster.random(1..=survivors.len() as u64);
+    survivors.rotate_left(first as usize);
+    if is_log && cluster.may_lose_one() && !cluster.one_in(3) {
+        // Any one replica is enough once it has converged and its lazy records are written.
+        checks::replicas_converge(cluster).await?;
+        sleep(Duration::from_secs(1)).await;
+        survivors.truncate(1);
+        if is_on_disk {
+            outrun_the_log(cluster, survivors[0]).await?;
+        }
+        cluster.count_procedure("recover from a minority");
+    }
+    cluster.stop().await;
+    cluster.world.heal();
+    let recovered = cluster.successor(cluster.hosted, |dir, at| {
+        recover(cluster, &survivors, dir, at).map_err(|error| violation(PROPERTY, explain(&error)))
+    })?;
+    if let Some(state) = cluster.replicas.stopped(cluster, LATE_GROUP, survivors[0]) {
+        let get = kv::encode(&kv::Operation::Get {
+            key: LATE_KEY.into(),
+        });
+        let held = version(state.read(state.applied(), &get))?;
+        let found =
+            version(clients::read_once(&recovered.client()?, None, &get, &|_| true).await?)?;
+        if found < held {
+            let detail =
+                format!("the survivor's state has {held:?}, and the new cluster {found:?}");
+            return Err(violation(PROPERTY, detail));
+        }
+        cluster.count_procedure("recover with a state");
+    }
+    let groups: Vec<_> = cluster
+        .groups()
+        .into_iter()
+        .map(|group| (group, None))
+        .collect();
+    let during = || (began, history.now(cluster));
+    checks::compare(&recovered, history, &groups, &during, PROPERTY).await
+}
+
+/// Lets `node` apply writes that its stalled log does not get, and then kills it.
+async fn outrun_the_log(cluster: &Cluster, node: NodeId) -> Result<(), Violation> {
+    let machine = cluster.config(node).machine;
+    cluster.world.inject(&Fault::Slowdisk(
+        Target::Node(machine),
+        Duration::from_secs(60),
+    ));
+    let sessions = cluster.client()?.session_pool(Duration::from_secs(2));
+    for _ in 0..4 {
+        // The survivor's state shows afterwards which of these count.
+        let _ = sessions.call(kv::put(LATE_KEY, b"value")).await;
+    }
+    cluster.world.crash(machine).await;
+    Ok(())
+}
+
+fn version(result: Bytes) -> Result<Version, Violation> {
+    match kv::Outcome::decode(result) {
+        Ok(kv::Outcome::Value { version, .. }) => Ok(version),
+        other => Err(violation(PROPERTY, format!("a read returns {other:?}"))),
+    }
+}
+
+fn recover(
+    cluster: &Cluster,
+    nodes: &[NodeId],
+    dir: &Path,
+    at: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    let launcher = &cluster.launcher;
+    let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir.data(*node)).collect();
+    let open = |survivor: &Survivor| {
+        Ok(cluster
+            .replicas
+            .stopped(cluster, survivor.group(), survivor.node()))
+    };
+    let options = match launcher.name() {
+        Raft::NAME => RecoveryOptions::default().with_state::<Raft, _>(open),
+        MultiPaxos::NAME => RecoveryOptions::default().with_state::<MultiPaxos, _>(open),
+        _ => RecoveryOptions::default(),
+    };
+    if launcher.name() == Paxos::NAME {
+        // Use the fewest disks that claim to be enough.
+        for count in 1..=dirs.len() {
+            let read =
+                RegisterSurvivors::read::<Paxos>(&dirs[..count], &paxos::Options::default())?;
+            if read.is_quorum() {
+                cluster.count_procedure("recover registers");
+                return launcher.create_cluster(Source::Registers(&read), dir, at, options);
+            }
+        }
+        Err(RecoveryError::NoQuorum)
+    } else if cluster.hosted.is_some() {
+        let hosts: Result<Vec<_>, _> = dirs.iter().map(|data| launcher.read_host(data)).collect();
+        launcher.create_cluster(Source::Hosts(&hosts?), dir, at, options)
+    } else {
+        let read: Result<Vec<_>, _> = dirs
+            .iter()
+            .map(|data| launcher.read_survivor(data))
+            .collect();
+        launcher.create_cluster(Source::Survivors(&read?), dir, at, options)
+    }
+}
