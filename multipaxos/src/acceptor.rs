@@ -62,7 +62,7 @@ impl MultiPaxos {
                 ballot,
                 run: run.clone(),
             });
-            self.marks.wrote(lsn, last);
+            self.marks.wrote(lsn, last, run.payload_bytes());
             self.note_write(lsn, run.payload_bytes(), effects);
             self.slots.put_written(ballot, run, lsn);
         } else {
@@ -85,7 +85,7 @@ impl MultiPaxos {
             ballot,
             run: rest.clone(),
         });
-        self.marks.wrote(lsn, last);
+        self.marks.wrote(lsn, last, rest.payload_bytes());
         self.note_write(lsn, rest.payload_bytes(), effects);
         if self.slots.conflicts_with(&rest) {
             self.overwrite_record = Since::new(lsn, effects.durable());

@@ -269,7 +269,7 @@ impl MultiPaxos {
             ballot,
             run: run.clone(),
         });
-        self.marks.wrote(lsn, run.last());
+        self.marks.wrote(lsn, run.last(), run.payload_bytes());
         leader.last = run.last();
         leader.unsynced.push(lsn, run.last());
         if run.kind() == EntryKind::Membership {

@@ -11,6 +11,10 @@ use consensus_core::{Ballot, Effects, Index, Lsn};
 
 /// Approximate distance between two marks, in slots.
 const MARK_INTERVAL: u64 = 64;
+/// A mark also follows this many bytes of slots, or this many records of other logs on the same
+/// disk. Otherwise a few large or rare ones would pin the space that a snapshot should free.
+const MARK_BYTES: usize = 16 << 10;
+const MARK_RECORDS: u64 = 128;
 /// A log on disk may be far larger than memory. At this many marks, adjacent ones are merged, which
 /// only makes the WAL keep some records longer.
 const MARKS_MAX: usize = 1 << 15;
@@ -24,6 +28,8 @@ pub(crate) struct Marks {
     slots: VecDeque<(Lsn, Index)>,
     /// The last slot of the record that opened the latest mark.
     opened: Index,
+    /// Bytes of the slots from that record on.
+    unmarked_bytes: usize,
     /// Records before this position have been released.
     released: Lsn,
 }
@@ -31,14 +37,21 @@ pub(crate) struct Marks {
 impl Marks {
     /// Notes that the newest record, `lsn`, holds slots up to `last`.
     #[inline]
-    pub(crate) fn wrote(&mut self, lsn: Lsn, last: Index) {
+    pub(crate) fn wrote(&mut self, lsn: Lsn, last: Index, bytes: usize) {
+        self.unmarked_bytes += bytes;
+        let is_far = |(at, _): &(Lsn, Index)| {
+            self.unmarked_bytes > MARK_BYTES || at.0 + MARK_RECORDS <= lsn.0
+        };
+        // In a long log, additional marks would only displace the older ones.
+        let is_due = last.0 >= self.opened.0 + MARK_INTERVAL
+            || (self.slots.back().is_some_and(is_far) && self.slots.len() < MARKS_MAX / 4);
         match self.slots.back_mut() {
             // No new mark is needed if an earlier record must be retained as long, or nearly as
             // long.
             Some((_, known)) if *known >= last => {}
-            Some((_, known)) if last.0 < self.opened.0 + MARK_INTERVAL => *known = last,
+            Some((_, known)) if !is_due => *known = last,
             _ => {
-                self.opened = last;
+                (self.opened, self.unmarked_bytes) = (last, bytes);
                 self.slots.push_back((lsn, last));
                 if self.slots.len() > MARKS_MAX {
                     let pairs = self.slots.make_contiguous().chunks(2);
@@ -100,7 +113,7 @@ mod tests {
         for slots in [1, 7, 32, 64, 100] {
             let mut marks = Marks::default();
             for record in 1..=2_000 {
-                marks.wrote(Lsn(record), Index(record * slots));
+                marks.wrote(Lsn(record), Index(record * slots), 0);
             }
             let base = 1_000;
             let oldest = marks.oldest(Index(base * slots)).map(|lsn| lsn.0);
@@ -119,7 +132,7 @@ mod tests {
     fn a_very_long_log_has_few_marks_and_releases_nothing_that_it_needs() {
         let (mut marks, records) = (Marks::default(), 3 * MARKS_MAX as u64);
         for record in 1..=records {
-            marks.wrote(Lsn(record), Index(record * 100));
+            marks.wrote(Lsn(record), Index(record * 100), 0);
         }
         assert!(marks.slots.len() <= MARKS_MAX);
         for base in 1..records {
@@ -133,8 +146,8 @@ mod tests {
     #[test]
     fn a_record_of_late_slots_keeps_those_of_early_ones_that_follow() {
         let mut marks = Marks::default();
-        marks.wrote(Lsn(1), Index(1_000));
-        marks.wrote(Lsn(2), Index(10));
+        marks.wrote(Lsn(1), Index(1_000), 0);
+        marks.wrote(Lsn(2), Index(10), 0);
         assert_eq!(marks.oldest(Index(5)), Some(Lsn(1)));
         assert_eq!(marks.oldest(Index(1_000)), None);
     }

@@ -65,7 +65,7 @@ impl Recovery {
         if let Record::Accepted { run, .. } | Record::Kept { run, .. } | Record::Learned { run } =
             &record
         {
-            self.marks.wrote(lsn, run.last());
+            self.marks.wrote(lsn, run.last(), run.payload_bytes());
         }
         match record {
             Record::Promised { ballot } => self.promise(lsn, ballot)?,

@@ -235,7 +235,7 @@ impl MultiPaxos {
         } else {
             effects.persist_lazily(record)
         };
-        self.marks.wrote(lsn, last);
+        self.marks.wrote(lsn, last, run.payload_bytes());
         self.slots.put_written(run.epoch().ballot(), run, lsn);
         self.chosen_recorded = last;
         self.advance_to(last);

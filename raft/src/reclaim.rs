@@ -9,8 +9,12 @@ use crate::{node::Raft, record::Record};
 use alloc::{boxed::Box, collections::VecDeque};
 use consensus_core::{Effects, Index, Lsn};
 
-/// Minimum distance between two marks, in entries.
+/// Usual distance between two marks, in entries.
 const MARK_INTERVAL: u64 = 64;
+/// A mark also follows this many bytes of entries, or this many records of other logs on the same
+/// disk. Otherwise a few large or rare ones would pin the space that a snapshot should free.
+const MARK_BYTES: usize = 16 << 10;
+const MARK_RECORDS: u64 = 128;
 /// A log on disk may be far larger than memory. At this many marks, every second one is dropped,
 /// which only makes the WAL keep some records longer.
 const MARKS_MAX: usize = 1 << 15;
@@ -22,6 +26,8 @@ pub(crate) struct Marks {
     /// `(lsn, index)` pairs, ascending in both. Entries from `index` on are stored in records from
     /// `lsn` on.
     entries: VecDeque<(Lsn, Index)>,
+    /// Bytes of the entries from the last mark on.
+    unmarked_bytes: usize,
     hard_state: Lsn,
     snapshot: Lsn,
     /// Records before this position have been released.
@@ -32,15 +38,18 @@ impl Marks {
     /// Notes that record `lsn` holds entries starting at `first`, replacing any earlier entries
     /// from that index on.
     #[inline]
-    pub(crate) fn appended(&mut self, lsn: Lsn, first: Index) {
+    pub(crate) fn appended(&mut self, lsn: Lsn, first: Index, bytes: usize) {
         while self.entries.back().is_some_and(|(_, mark)| *mark >= first) {
             self.entries.pop_back();
         }
-        if self
-            .entries
-            .back()
-            .is_none_or(|(_, mark)| mark.0 + MARK_INTERVAL <= first.0)
-        {
+        self.unmarked_bytes += bytes;
+        let is_due = self.entries.back().is_none_or(|(at, mark)| {
+            let is_far = self.unmarked_bytes > MARK_BYTES || at.0 + MARK_RECORDS <= lsn.0;
+            // In a long log, additional marks would only displace the older ones.
+            mark.0 + MARK_INTERVAL <= first.0 || (is_far && self.entries.len() < MARKS_MAX / 4)
+        });
+        if is_due {
+            self.unmarked_bytes = bytes;
             self.entries.push_back((lsn, first));
             if self.entries.len() > MARKS_MAX {
                 self.entries = self.entries.iter().copied().step_by(2).collect();

@@ -74,7 +74,7 @@ impl Recovery {
                 self.log.truncate(run.first().previous());
                 self.members.truncate(run.first());
                 self.members.appended(&run);
-                self.marks.appended(lsn, run.first());
+                self.marks.appended(lsn, run.first(), run.payload_bytes());
                 self.log.append_written(run, lsn);
                 self.log.evict(self.log.last(), lsn);
             }

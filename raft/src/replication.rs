@@ -67,7 +67,7 @@ impl Raft {
         };
         leader.rest.busy();
         let lsn = effects.persist(Record::Append { run: run.clone() });
-        self.marks.appended(lsn, run.first());
+        self.marks.appended(lsn, run.first(), run.payload_bytes());
         leader.unsynced.push(lsn, run.last());
         if planted!(self.config, OwnAckBeforeSync) {
             (leader.persisted_index, leader.match_advanced) = (run.last(), true);
@@ -393,7 +393,7 @@ impl Raft {
         self.ack = true;
         if before == self.log.last() {
             let lsn = effects.persist(Record::Append { run: run.clone() });
-            self.marks.appended(lsn, run.first());
+            self.marks.appended(lsn, run.first(), run.payload_bytes());
             if run.kind() == EntryKind::Membership {
                 self.membership_appended(&run, effects);
             }
@@ -424,7 +424,7 @@ impl Raft {
         if rest.first() <= self.log.last() {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }
-        self.marks.appended(lsn, rest.first());
+        self.marks.appended(lsn, rest.first(), rest.payload_bytes());
         self.truncate_members(rest.first(), effects);
         self.log.truncate(rest.first().previous());
         if rest.kind() == EntryKind::Membership {
