@@ -18,6 +18,8 @@ mod lost_disks;
 mod members;
 mod misconfigured;
 mod monitor;
+mod old_copy;
+mod options;
 #[path = "../support/program.rs"]
 mod program;
 mod readmitted;

@@ -15,6 +15,9 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
+/// The age of a pending write at which a node stops being ready.
+const DISK_HANGS_AFTER_SECONDS: u64 = 5;
+
 /// Runs `inspect`.
 ///
 /// # Errors
@@ -284,6 +287,11 @@ fn row(seen: &Value, problem: Option<String>) -> [String; 9] {
         .unwrap_or_default()
         / (24 * 3600);
     let disk = (seen["disk_full"] == true).then(|| "disk full".to_owned());
+    let waited = seen["counts"]["disk_waiting_ns"]
+        .as_u64()
+        .map(std::time::Duration::from_nanos);
+    let hung = waited.filter(|waited| waited.as_secs() >= DISK_HANGS_AFTER_SECONDS);
+    let disk = disk.or(hung.map(|waited| format!("disk hangs for {} s", waited.as_secs())));
     let list = |field: &str| seen[field].as_array().into_iter().flatten();
     let differences = list("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
     let awaited = list("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
@@ -322,6 +330,8 @@ mod tests {
         let one = Members::of(vec![members(&with)], true);
         let problem = one.problem(NodeId(4)).unwrap_or_default();
         assert_eq!(problem, "does not vote: members --promote 4");
+        let hangs = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
+        assert_eq!(row(&hangs, None)[8], "disk hangs for 56 s");
         let follows = json!({ "node": 4, "log": { "role": "follower" }, "disk_full": true });
         let row = row(&follows, Some(problem));
         assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");

@@ -283,8 +283,8 @@ impl Newcomer {
     }
 }
 
-/// The new node's configuration file. Initial members, groups and the revocation list are copied
-/// from `config`.
+/// The new node's configuration file. Initial members, cluster-wide settings and the revocation
+/// list are copied from `config`.
 fn configuration(
     number: NodeId,
     disk: DiskId,
@@ -295,6 +295,17 @@ fn configuration(
     let mut text = String::new();
     if config.groups > 1 {
         let _ = writeln!(text, "groups = {}", config.groups);
+    }
+    // With other values, the new node and its peers might ignore each other.
+    if let Some(timeout) = config.election_timeout {
+        let _ = writeln!(text, "election_timeout = \"{}\"", String::from(timeout));
+    }
+    if !config.options.is_empty() {
+        let _ = writeln!(
+            text,
+            "options = {}",
+            toml::Value::from(config.options.clone())
+        );
     }
     let _ = write!(
         text,
