@@ -61,6 +61,7 @@ pub(crate) struct Cluster {
     pub(super) replaced: RefCell<BTreeSet<(GroupId, NodeId)>>,
     /// What each node has last reported for `/readyz`.
     pub(super) readiness: RefCell<BTreeMap<NodeId, Result<(), String>>>,
+    pub(super) expected_readiness: super::true_readiness::Expectation,
     pub(super) faults_end: Cell<Duration>,
     /// Whether the nodes' links are emulated, so that the operator can impair them.
     pub(super) has_links: bool,
@@ -120,6 +121,7 @@ impl Cluster {
             blank_disk: Cell::new(None),
             replaced: RefCell::default(),
             readiness: RefCell::default(),
+            expected_readiness: Default::default(),
             faults_end: Cell::default(),
             has_links: false,
             has_huge_values: false,

@@ -17,7 +17,8 @@ pub(super) fn make<A: Runnable>(
     is_running: bool,
 ) -> Option<&'static str> {
     if !cluster.one_in(8) {
-        return None;
+        let changes_setting = !is_running && cluster.one_in(8);
+        return changes_setting.then(|| super::changed_settings::make(cluster, settings))?;
     }
     if is_running {
         // The operator takes the lock file for a leftover.

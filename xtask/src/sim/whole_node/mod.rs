@@ -5,10 +5,12 @@
 //! cluster must serve again, its replicas must converge, and its backups must restore.
 
 mod backups;
+mod changed_settings;
 mod checks;
 mod clients;
 mod cluster;
 mod config_file;
+mod copies;
 mod damage;
 mod databases;
 mod groups;
@@ -20,6 +22,7 @@ mod recovery;
 mod replica;
 mod space;
 mod starter;
+mod true_readiness;
 
 pub(super) use program::{Launcher, launcher};
 
@@ -249,6 +252,10 @@ async fn scenario(
     }
     // A short-lived certificate may still expire, and the procedures below expect no faults.
     let is_calm = !faults.contains(&FaultKind::Badcert);
+    if is_calm {
+        copies::start_one(cluster).await?;
+        true_readiness::impair_a_follower(cluster).await?;
+    }
     if is_calm && cluster.groups().len() > 1 {
         if cluster.may_lose_one() && cluster.one_in(3) {
             groups::replace_a_replica(cluster, &operator).await?;

@@ -289,6 +289,15 @@ impl<A: Runnable> Program<A> {
             leads.set((status.leader == Some(id)).then_some(epoch));
             let (host, first) = (host.as_ref(), replicas[0].node());
             let readiness = host.map_or_else(|| first.readiness(), Host::readiness);
+            let applied = first.counts().applied;
+            super::true_readiness::observe(
+                cluster,
+                id,
+                readiness.is_ok(),
+                &first.status(),
+                applied,
+            );
+            super::copies::maybe_take(cluster, id);
             cluster.readiness.borrow_mut().insert(id, readiness);
             if cluster.one_in(30) {
                 scraper.scrape(

@@ -1,0 +1,29 @@
+//! A start with another value of a permanent setting, which a node with records must reject.
+
+use super::cluster::Cluster;
+use consensus_core::{options, runtime::Runnable, storage::wal};
+use net_quic::node::{Settings, cluster_settings};
+
+/// Changes a permanent setting if the algorithm has one, and describes the mistake.
+pub(super) fn make<A: Runnable>(
+    cluster: &Cluster,
+    settings: &mut Settings<A>,
+) -> Option<&'static str> {
+    let before = cluster_settings::<A>(&settings.protocol);
+    // A quorum of all members is valid beside any other quorum.
+    let all = settings.members.len().to_string();
+    let name = cluster.pick(&["phase1", "phase2", "alpha"]);
+    options::apply::<A>(&mut settings.protocol, [(name, all)]).ok()?;
+    let data = cluster.dir.data(settings.node);
+    let log = wal::inspect(&data).ok()?;
+    // The last records before a crash may be lost, and a restored log has had no start.
+    let has_records = log
+        .segments
+        .iter()
+        .any(|segment| segment.sealed && !segment.records.is_empty());
+    let is_mistake = cluster.hosted.is_none()
+        && has_records
+        && data.join("settings").exists()
+        && cluster_settings::<A>(&settings.protocol) != before;
+    is_mistake.then_some("a start with another permanent setting")
+}

@@ -1,0 +1,125 @@
+//! Checks that a replica does not report ready while it lacks entries or its disk hangs.
+
+use super::{cluster::Cluster, monitoring::nodes_become_ready};
+use consensus_core::{
+    Contract, Lsn, NodeId, Violation,
+    fault::{Fault, Target},
+    kv,
+    runtime::Status,
+};
+use std::{cell::Cell, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// The limit in the manual, plus the age of a status and of a lazy record.
+const HUNG_AFTER: Duration = Duration::from_secs(7);
+
+/// What the reports of the first group's replicas are compared with.
+#[derive(Default)]
+pub(super) struct Expectation {
+    /// The highest index that any replica has applied.
+    applied: Cell<u64>,
+    /// A restarted node, and the index that was applied elsewhere before it started.
+    behind: Cell<Option<(NodeId, u64)>>,
+    /// A node with a slow disk, its durable LSN, and since when later records have been pending.
+    slow_disk: Cell<Option<(NodeId, Lsn, Duration)>>,
+}
+
+/// Checks one report of `node`.
+pub(super) fn observe(
+    cluster: &Cluster,
+    node: NodeId,
+    is_ready: bool,
+    status: &Status,
+    applied: u64,
+) {
+    let (expected, now) = (&cluster.expected_readiness, cluster.world.elapsed());
+    expected.applied.set(expected.applied.get().max(applied));
+    let check = |property, detail| match is_ready {
+        true => cluster.report(property, format!("node {node} is ready, but {detail}")),
+        false => cluster.count_check(property, 1),
+    };
+    if let Some((behind, needed)) = expected.behind.get()
+        && behind == node
+        && applied < needed
+    {
+        check(
+            "unready_while_behind",
+            format!("has applied {applied} of {needed} entries"),
+        );
+    }
+    if let Some((slow, durable, since)) = expected.slow_disk.get()
+        && slow == node
+    {
+        if status.durable != durable || status.durable == status.last {
+            expected.slow_disk.set(Some((node, status.durable, now)));
+        } else if now - since > HUNG_AFTER {
+            check(
+                "unready_with_hung_disk",
+                format!("its disk has hung for {:?}", now - since),
+            );
+        }
+    }
+}
+
+/// Sometimes lets a follower of a healthy cluster fall behind, or its disk hang.
+pub(super) async fn impair_a_follower(cluster: &Cluster) -> Result<(), Violation> {
+    if cluster.launcher.contract() != Contract::ReplicatedLog || !cluster.may_lose_one() {
+        return Ok(());
+    }
+    let (world, expected) = (&cluster.world, &cluster.expected_readiness);
+    let mut followers = cluster.members();
+    followers.retain(|node| world.leader() != Some(cluster.config(*node).machine));
+    let node = cluster.pick(&followers);
+    let machine = cluster.config(node).machine;
+    match cluster.random(0..=5) {
+        0 | 1 => {
+            world.stop(machine).await;
+            write(cluster).await?;
+            expected.behind.set(Some((node, expected.applied.get())));
+            // Every node that could become the leader learns that these entries are committed.
+            sleep(Duration::from_secs(1)).await;
+            let (mean, jitter) = (Duration::from_millis(20), Duration::ZERO);
+            world.inject(&Fault::Delay { mean, jitter });
+            world.start(machine);
+            sleep(Duration::from_secs(2)).await;
+        }
+        2 => {
+            world.inject(&Fault::Slowdisk(Target::Node(machine), 3 * HUNG_AFTER));
+            // Only after a write does anything wait for the disk.
+            if write(cluster).await? {
+                expected
+                    .slow_disk
+                    .set(Some((node, Lsn::ZERO, world.elapsed())));
+                sleep(HUNG_AFTER + Duration::from_secs(1)).await;
+                expected.slow_disk.set(None);
+            }
+            // The sync in flight would outlast the fault.
+            world.crash(machine).await;
+            world.start(machine);
+        }
+        _ => return Ok(()),
+    }
+    world.heal();
+    nodes_become_ready(cluster).await?;
+    expected.behind.set(None);
+    Ok(())
+}
+
+/// Writes to a key that no workload uses. Returns false if the leader's limits reject that.
+async fn write(cluster: &Cluster) -> Result<bool, Violation> {
+    let within = Duration::from_secs(2);
+    let pool = cluster
+        .client()?
+        .group(cluster.groups()[0])
+        .session_pool(within);
+    let writes = async {
+        for value in 0..20 {
+            pool.call(kv::put(b"readiness", &[value; 100])).await.ok()?;
+        }
+        Some(())
+    };
+    let is_written = matches!(timeout(within, writes).await, Ok(Some(())));
+    // The replicas report their applied indexes meanwhile.
+    sleep(2 * super::POLL_INTERVAL).await;
+    Ok(is_written)
+}
