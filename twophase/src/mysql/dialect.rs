@@ -4,7 +4,7 @@ use super::{
     Isolation, MysqlError, Settings,
     checks::{check, is, not_transactional, prepare_database},
     describe_error,
-    session::{ALL, Backend, Session, State, idle},
+    session::{ALL, Backend, Session, State, convert, idle},
 };
 use crate::database::{Dialect, Finish, HAS_ROW, Names, Preparation, idle_max};
 use bytes::Bytes;
@@ -249,7 +249,8 @@ impl MySql {
     }
 }
 
-/// Formats a name as a two-part XID.
+/// Formats a name as a two-part XID, because XA statements take no parameters. [`Names`] has built
+/// or parsed the name, so it needs no escaping.
 fn xid(name: &str) -> String {
     let (global, branch) = name.split_at(name.len().min(PART_MAX));
     format!("'{global}','{branch}'")
@@ -317,8 +318,8 @@ impl Dialect for MySql {
         session
             .run(&format!("SET SESSION wait_timeout = {idle}"))
             .await?;
-        let sql = format!("SELECT GET_LOCK('{name}', 1)");
-        let taken: Vec<Option<u8>> = session.query(&sql).await?;
+        let taken: Vec<Option<u8>> =
+            convert(session.execute("SELECT GET_LOCK(?, 1)", name).await?)?;
         session.has_name = taken == [Some(1)];
         // Another server may have taken over. Check its tables now, while new work waits for the
         // claim.
@@ -354,8 +355,8 @@ impl Dialect for MySql {
         session.run(&format!("XA START {}", xid(name))).await?;
         // Insert the marker row first. After a deadlock, some versions autocommit the following
         // statements, and this one must not be among them (MySQL 99045, MDEV-37141).
-        let mark = format!("INSERT INTO atomic_commit_outcome (name) VALUES ('{name}')");
-        session.run(&mark).await?;
+        let mark = "INSERT INTO atomic_commit_outcome (name) VALUES (?)";
+        session.execute(mark, name).await?;
         session.rows_before = session.rows_written().await?;
         Ok(())
     }
@@ -466,10 +467,11 @@ impl Dialect for MySql {
              WHERE name IN ({}) {ALL}",
             ours.join(", ")
         );
-        let ages: Vec<(String, i64)> = session.query(&sql).await?;
+        let ages: Vec<(String, Option<i64>)> = session.query(&sql).await?;
         let listed = names.into_iter().map(|name| {
             let age = ages.iter().find(|(marked, _)| *marked == name);
-            let seconds = age.map_or(0, |(_, seconds)| (*seconds).max(0).unsigned_abs());
+            let seconds = age.and_then(|(_, seconds)| *seconds);
+            let seconds = seconds.map_or(0, |seconds| seconds.max(0).unsigned_abs());
             (name, Duration::from_secs(seconds))
         });
         Ok(listed.collect())
@@ -553,11 +555,9 @@ impl Dialect for MySql {
 
     async fn mark(&self, session: &mut Session, names: &[String]) -> Result<(), MysqlError> {
         for name in names {
-            let sql = format!(
-                "INSERT INTO atomic_commit_outcome (name) VALUES ('{name}') \
-                 ON DUPLICATE KEY UPDATE name = name"
-            );
-            session.run(&sql).await?;
+            let sql = "INSERT INTO atomic_commit_outcome (name) VALUES (?) \
+                       ON DUPLICATE KEY UPDATE name = name";
+            session.execute(sql, name).await?;
         }
         Ok(())
     }
@@ -568,8 +568,8 @@ impl Dialect for MySql {
         for name in names {
             // Delete one row at a time. A list of names can cause a full table scan, which waits
             // for the rows of all prepared transactions.
-            let sql = format!("DELETE FROM atomic_commit_outcome WHERE name = '{name}'");
-            session.run(&sql).await?;
+            let sql = "DELETE FROM atomic_commit_outcome WHERE name = ?";
+            session.execute(sql, name).await?;
         }
         session.run("COMMIT").await
     }
@@ -594,9 +594,8 @@ impl Dialect for MySql {
 
 /// Whether the transaction's marker row exists, which proves that it committed.
 async fn is_marked(session: &mut Session, name: &str) -> Result<bool, MysqlError> {
-    let sql = format!("SELECT 1 FROM atomic_commit_outcome WHERE name = '{name}'");
-    let found: Vec<u8> = session.query(&sql).await?;
-    Ok(!found.is_empty())
+    let sql = "SELECT 1 FROM atomic_commit_outcome WHERE name = ?";
+    Ok(!session.execute(sql, name).await?.is_empty())
 }
 
 /// Whether the server reports that it has rolled the transaction back.

@@ -3,7 +3,7 @@
 use super::{Isolation, MysqlError, Settings, checks, connection_string::install_crypto_provider};
 use core::time::Duration;
 use mysql_async::{
-    Conn, DriverError, OptsBuilder,
+    Conn, DriverError, OptsBuilder, Row,
     prelude::{FromRow, Queryable as _},
 };
 use std::{format, string::String, time::Instant, vec::Vec};
@@ -162,7 +162,25 @@ impl Session {
         let answer = tokio::time::timeout(patience, self.connection()?.query(sql));
         let answer = answer.await.map_err(|_| MysqlError::Silent)??;
         self.heard = Instant::now();
-        Ok(answer)
+        convert(answer)
+    }
+
+    /// Executes a statement whose only parameter is `name`, and returns its rows.
+    pub(super) async fn execute(&mut self, sql: &str, name: &str) -> Result<Vec<Row>, MysqlError> {
+        let (timeout, connection) = (self.patience, self.connection()?);
+        let executing = async {
+            let statement = connection.prep(sql).await?;
+            let rows = connection.exec(&statement, (name,)).await;
+            // Without a cache, the client library never closes a statement.
+            if connection.opts().stmt_cache_size() == 0 {
+                connection.close(statement).await?;
+            }
+            rows
+        };
+        let rows = tokio::time::timeout(timeout, executing);
+        let rows = rows.await.map_err(|_| MysqlError::Silent)??;
+        self.heard = Instant::now();
+        Ok(rows)
     }
 
     /// Executes a statement that returns no rows.
@@ -219,6 +237,12 @@ impl Session {
         self.state = State::Clean;
         is_reset && self.disable_snapshot_isolation().await.is_ok()
     }
+}
+
+/// Fails on an unexpected NULL or type, where the client library's own conversion would panic.
+pub(super) fn convert<T: FromRow>(rows: Vec<Row>) -> Result<Vec<T>, MysqlError> {
+    let converted: Result<_, _> = rows.into_iter().map(T::from_row_opt).collect();
+    converted.map_err(|error| MysqlError::Database(DriverError::FromRow { row: error.0 }.into()))
 }
 
 /// The `wait_timeout` in seconds that makes the server close a connection that is idle for longer

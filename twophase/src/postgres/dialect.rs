@@ -2,13 +2,12 @@
 
 use super::{
     PostgresError, Settings, describe_error,
-    marker::{
-        Markers, NAME, NUMBER, QUICKLY, READ_COMMITTED, by_number, is_forgotten, number_of, quoted,
-    },
+    marker::{Markers, NAME, NUMBER, QUICKLY, READ_COMMITTED, by_number, is_forgotten, number_of},
     orphan::Orphans,
     primary::{Instance, Primary, REPLACED_FOR},
     session::{
-        BACKEND_STARTED, Backend, Connect, DURABLE, SERVER, STARTED, Session, limits, milliseconds,
+        AS_LOGIN, BACKEND_STARTED, Backend, Connect, DURABLE, SERVER, STARTED, Session, limits,
+        literal, milliseconds, required, text,
     },
 };
 use crate::database::{Dialect, Finish, HAS_ROW, Names, Preparation, idle_max};
@@ -25,6 +24,7 @@ use std::{
 use tokio_postgres::{
     config::Host,
     error::{DbError, Severity, SqlState},
+    types::Type,
 };
 
 /// A custom, transaction-local setting that tags a transaction with its name.
@@ -102,8 +102,8 @@ impl PostgreSql {
         let names = match node {
             Some(node) => Names::new(settings.cluster, format!("node{}", node.0)),
             None => {
-                let database = column(3).unwrap_or_default();
-                Names::only(settings.cluster, database)
+                let database: String = required(looked.first(), 3, "pg_database.oid")?;
+                Names::only(settings.cluster, &database)
             }
         };
         let orphans = node.map(|_| Orphans::new(names.only_prefix()));
@@ -267,22 +267,23 @@ impl Dialect for PostgreSql {
     /// Sets the name as the `application_name`, which the server lists with the connection, so
     /// operators can see who holds it.
     async fn claim(&self, session: &mut Session, name: &str) -> Result<bool, PostgresError> {
-        let look = format!(
-            "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; \
-             BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('{name}', 0)); \
-             SELECT pid FROM pg_stat_activity \
-             WHERE application_name = '{name}' AND datname = current_database()"
-        );
+        let begin = "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; \
+                     SET tcp_keepalives_count = 3; BEGIN";
+        let lock = "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))::text";
+        let holders = "SELECT pid::text FROM pg_stat_activity \
+                       WHERE application_name = $1 AND datname = current_database()";
         let until = Instant::now() + TAKEN_WITHIN;
         loop {
-            // The first row comes from the advisory lock, which serializes concurrent claims.
-            let is_free = session.query(&look).await?.len() == 1;
-            if is_free {
+            session.query(begin).await?;
+            // The advisory lock serializes concurrent claims.
+            session.execute(lock, &[text(&name)]).await?;
+            if session.execute(holders, &[text(&name)]).await?.is_empty() {
+                let name = literal(name);
                 // Set an idle timeout, because a pooler keeps the connection open when this
                 // participant's machine fails. The setting exists only from version 14.
                 let idle = milliseconds(idle_max(&self.settings.limits()));
                 let take = format!(
-                    "SET application_name = '{name}'; \
+                    "SET application_name = {name}; \
                      SELECT set_config(name, '{idle}', false) FROM pg_settings \
                      WHERE name = 'idle_session_timeout'; COMMIT"
                 );
@@ -317,7 +318,7 @@ impl Dialect for PostgreSql {
     async fn begin(&self, session: &mut Session, name: &str) -> Result<(), PostgresError> {
         // Fail early if the marker row could not be written.
         self.rows(session)?;
-        let begin = format!("BEGIN; SET LOCAL {MARK} = '{name}'");
+        let begin = format!("BEGIN; SET LOCAL {MARK} = {}", literal(name));
         session.query(&begin).await.map(drop)
     }
 
@@ -339,18 +340,18 @@ impl Dialect for PostgreSql {
         // the standby lacks the transaction.
         let look = format!(
             "RESET SESSION AUTHORIZATION; RESET ROLE; RESET synchronous_commit; {}; \
-             SET CONSTRAINTS ALL IMMEDIATE; SELECT current_setting('{MARK}', true) = '{name}', {HAS_CHANGED}, \
+             SET CONSTRAINTS ALL IMMEDIATE; SELECT current_setting('{MARK}', true), {HAS_CHANGED}, \
              current_setting('fsync')::boolean, {DURABLE}",
             limits(&self.settings)
         );
         let rows = session.query(&look).await?;
         let is = |index| rows.first().and_then(|row| row.get(index)) == Some("t");
-        if !is(0) {
+        if rows.first().and_then(|row| row.get(0)) != Some(name) {
             session.query("ROLLBACK").await?;
             let why = "the work has ended its transaction".into();
             return Ok(Preparation::Refused(why));
         }
-        if !is(1) {
+        if required::<char>(rows.first(), 1, "pg_current_xact_id_if_assigned()")? == 'f' {
             session.query("COMMIT").await?;
             return Ok(Preparation::ReadOnly);
         }
@@ -360,14 +361,17 @@ impl Dialect for PostgreSql {
             return Ok(Preparation::Refused(PostgresError::FsyncOff.to_string()));
         }
         let proof = match self.rows(session) {
-            Ok(Some(table)) => format!("INSERT INTO {table} VALUES ('{name}')"),
-            Ok(None) => NUMBER.into(),
+            Ok(Some(table)) => {
+                let insert = format!("INSERT INTO {table} VALUES ($1)");
+                session.execute(&insert, &[text(&name)]).await
+            }
+            Ok(None) => session.execute(NUMBER, &[]).await,
             Err(why) => {
                 session.query("ROLLBACK").await?;
                 return Ok(Preparation::Refused(why.to_string()));
             }
         };
-        let proof = match session.query(&proof).await {
+        let proof = match proof {
             Ok(proof) => proof,
             Err(why) => {
                 let Some(refused) = without_row(&why) else {
@@ -377,14 +381,13 @@ impl Dialect for PostgreSql {
                 return Ok(Preparation::Refused(refused));
             }
         };
-        let number = proof.first().and_then(|row| row.get(0));
-        let redo = match number {
+        let redo = match proof.first() {
             Some(number) => Bytes::copy_from_slice(number.as_bytes()),
             None => [HAS_ROW, b" ", session.markers.number().as_bytes()]
                 .concat()
                 .into(),
         };
-        let prepare = format!("PREPARE TRANSACTION '{name}'");
+        let prepare = format!("PREPARE TRANSACTION {}", literal(name));
         session.query(&prepare).await?;
         let warning = session.warning();
         // Fail if the primary has changed, because the outcome would be sent to the new one.
@@ -410,11 +413,19 @@ impl Dialect for PostgreSql {
         backend: &Backend,
     ) -> Result<bool, PostgresError> {
         let Backend { pid, started } = backend;
-        let ended = format!(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-             WHERE pid = {pid} AND {BACKEND_STARTED} = {started}"
+        // A backend whose start time is hidden belongs to another login, which has reused the PID.
+        let terminate = format!(
+            "SELECT pg_terminate_backend(pid)::text FROM pg_stat_activity \
+             WHERE pid = $1 AND {BACKEND_STARTED} = $2"
         );
-        Ok(session.query(&ended).await?.is_empty())
+        let running = session
+            .transact(
+                &[AS_LOGIN],
+                &terminate,
+                &[(pid, Type::INT4), (started, Type::INT8)],
+            )
+            .await?;
+        Ok(running.is_empty())
     }
 
     /// Lists the prepared transactions of this database. Those of other databases cannot be
@@ -423,12 +434,12 @@ impl Dialect for PostgreSql {
         let sql = "SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float8 \
                    FROM pg_prepared_xacts WHERE database = current_database()";
         let rows = session.query(sql).await?;
-        let listed = rows.iter().filter_map(|row| {
-            let seconds: f64 = row.get(1)?.parse().ok()?;
+        let listed = rows.iter().map(|row| {
+            let seconds = required(Some(row), 1, "pg_prepared_xacts.prepared")?;
             let age = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-            Some((row.get(0)?.to_string(), age))
+            Ok((required(Some(row), 0, "pg_prepared_xacts.gid")?, age))
         });
-        Ok(listed.collect())
+        listed.collect()
     }
 
     async fn proof(&self, session: &mut Session, name: &str) -> Result<Bytes, PostgresError> {
@@ -445,7 +456,8 @@ impl Dialect for PostgreSql {
             Outcome::Commit => "COMMIT",
             Outcome::Abort => "ROLLBACK",
         };
-        match session.query(&format!("{verb} PREPARED '{name}'")).await {
+        let finish = format!("{verb} PREPARED {}", literal(name));
+        match session.query(&finish).await {
             // A warning means that the wait for a synchronous standby was interrupted. That matters
             // only for a commit: a rollback that the standby missed is repeated when the
             // transaction is found prepared there.
@@ -491,8 +503,10 @@ impl Dialect for PostgreSql {
         let Some(table) = self.rows(session)? else {
             return Ok(None);
         };
-        let find = format!("{READ_COMMITTED}; SELECT 1 FROM {table} WHERE name = '{name}'");
-        let rows = session.query(&find).await?;
+        let find = format!("SELECT name::text FROM {table} WHERE name = $1");
+        let rows = session
+            .transact(&[READ_COMMITTED], &find, &[text(&name)])
+            .await?;
         Ok((!rows.is_empty()).then_some(Outcome::Commit))
     }
 
@@ -535,22 +549,28 @@ impl Dialect for PostgreSql {
 
     async fn mark(&self, session: &mut Session, names: &[String]) -> Result<(), PostgresError> {
         if let Some(table) = self.rows(session)? {
-            let names = quoted(names);
-            let insert = format!(
-                "{READ_COMMITTED}; {QUICKLY}; INSERT INTO {table} VALUES {names} ON CONFLICT DO NOTHING"
-            );
-            session.query(&insert).await?;
+            let insert = format!("INSERT INTO {table} SELECT unnest($1) ON CONFLICT DO NOTHING");
+            session
+                .transact(
+                    &[READ_COMMITTED, QUICKLY],
+                    &insert,
+                    &[(&names, Type::TEXT_ARRAY)],
+                )
+                .await?;
         }
         Ok(())
     }
 
     async fn unmark(&self, session: &mut Session, names: &[String]) -> Result<(), PostgresError> {
         if let Some(table) = self.rows(session)? {
-            let names = quoted(names);
-            let delete = format!(
-                "{READ_COMMITTED}; {QUICKLY}; DELETE FROM {table} WHERE name IN (VALUES {names})"
-            );
-            session.query(&delete).await?;
+            let delete = format!("DELETE FROM {table} WHERE name IN (SELECT unnest($1))");
+            session
+                .transact(
+                    &[READ_COMMITTED, QUICKLY],
+                    &delete,
+                    &[(&names, Type::TEXT_ARRAY)],
+                )
+                .await?;
         }
         Ok(())
     }
@@ -568,17 +588,13 @@ impl Dialect for PostgreSql {
         // time. Restoring a dump recreates the table, which changes its OID. Without marker rows,
         // including these would put every commit in question, so only a failover changes the
         // history.
-        let since = match self.rows(session)? {
-            Some(table) => format!(
-                "{STARTED} || ' ' || coalesce(to_regclass('{}')::oid::text, '')",
-                table.replace('\'', "''")
-            ),
-            None => "''".into(),
-        };
-        let ask = format!("SELECT ({SERVER}) || ' ' || {since}");
-        let rows = session.query(&ask).await?;
-        let history = rows.first().and_then(|row| row.get(0));
+        let sql = format!(
+            "SELECT ({SERVER}) || ' ' || CASE WHEN $1 IS NULL THEN '' \
+             ELSE {STARTED} || ' ' || coalesce(to_regclass($1)::oid::text, '') END"
+        );
+        let table = self.rows(session)?;
+        let history = session.execute(&sql, &[text(&table)]).await?.pop();
         self.primary_answers(session)?;
-        Ok(history.unwrap_or_default().into())
+        history.ok_or(PostgresError::MissingValue("pg_control_system()"))
     }
 }

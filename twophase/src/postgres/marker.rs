@@ -1,7 +1,11 @@
 //! Proofs of outcomes: a marker row that the prepared transaction itself writes, or the server's
 //! transaction ID (XID).
 
-use super::{PostgresError, dialect::PostgreSql, session::Session};
+use super::{
+    PostgresError,
+    dialect::PostgreSql,
+    session::{SERVER, Session, text},
+};
 use crate::database::HAS_ROW;
 use bytes::Bytes;
 use consensus_core::contract::atomic_commit::Outcome;
@@ -9,7 +13,6 @@ use std::{
     format,
     string::String,
     sync::{MutexGuard, PoisonError, atomic::Ordering::SeqCst},
-    vec::Vec,
 };
 
 /// The state of the marker table, as seen by one connection.
@@ -95,10 +98,11 @@ pub(super) async fn table(
     if number.parse::<u32>().is_err() {
         return Ok(None);
     }
-    let look =
-        format!("SELECT oid::regclass FROM pg_class WHERE oid = {number} AND relname = '{NAME}'");
-    let rows = session.query(&look).await?;
-    Ok(rows.first().and_then(|row| row.get(0)).map(String::from))
+    let sql = "SELECT oid::regclass::text FROM pg_class WHERE oid = $1::oid AND relname = $2";
+    Ok(session
+        .execute(sql, &[text(&number), text(&NAME)])
+        .await?
+        .pop())
 }
 
 // Tracking this participant's marker table.
@@ -199,17 +203,12 @@ pub(super) async fn number_of(session: &Session, name: &str) -> Result<Bytes, Po
     // `pg_prepared_xacts` has only the low 32 bits of the XID. The full XID is within 2^31 of the
     // newest completed transaction's, in either direction, because a prepared transaction has not
     // completed.
-    let ask = format!(
-        "SELECT next + ((transaction::text::bigint - next + 2147483648) & 4294967295) - 2147483648 || ' ' || system_identifier \
+    let sql = "SELECT next + ((transaction::text::bigint - next + 2147483648) & 4294967295) - 2147483648 || ' ' || system_identifier \
          || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system(), \
          (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next) AS numbers, \
-         pg_prepared_xacts WHERE gid = '{name}' AND database = current_database()"
-    );
-    let rows = session.query(&ask).await?;
-    let number = rows.first().and_then(|row| row.get(0));
-    Ok(Bytes::copy_from_slice(
-        number.unwrap_or_default().as_bytes(),
-    ))
+         pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
+    let number = session.execute(sql, &[text(&name)]).await?.pop();
+    Ok(number.unwrap_or_default().into())
 }
 
 /// The outcome that the server records for an XID. The server keeps it only as long as it needs it
@@ -238,25 +237,15 @@ const FORGOTTEN: &str = "forgotten";
 /// The status of the XID in `redo`. `None` if `redo` has no XID or one from another server or
 /// timeline.
 async fn status(session: &Session, redo: &Bytes) -> Result<Option<String>, PostgresError> {
-    let text = String::from_utf8_lossy(redo);
-    let Some((number, past)) = text.split_once(' ') else {
+    let proof = String::from_utf8_lossy(redo);
+    let parts = proof.split_once(' ');
+    let Some((xid, server)) = parts.filter(|(xid, _)| xid.parse::<u64>().is_ok()) else {
         return Ok(None);
     };
-    let (Ok(number), false) = (number.parse::<u64>(), past.contains('\'')) else {
-        return Ok(None);
-    };
-    let ask = format!(
-        "SELECT CASE WHEN system_identifier || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) \
-         = '{past}' THEN coalesce(pg_xact_status('{number}'::xid8), '{FORGOTTEN}') END FROM pg_control_system()"
-    );
-    let rows = session.query(&ask).await?;
-    let status = rows.first().and_then(|row| row.get(0));
-    Ok(status.map(String::from))
-}
-
-/// Quotes names for a `VALUES` list. They come from this participant or from another one.
-pub(super) fn quoted(names: &[String]) -> String {
-    let quoted = names.iter().map(|name| name.replace('\'', "''"));
-    let quoted: Vec<_> = quoted.map(|name| format!("('{name}')")).collect();
-    quoted.join(", ")
+    let sql =
+        format!("SELECT coalesce(pg_xact_status($1::xid8), '{FORGOTTEN}') WHERE ({SERVER}) = $2");
+    Ok(session
+        .execute(&sql, &[text(&xid), text(&server)])
+        .await?
+        .pop())
 }

@@ -254,4 +254,10 @@ pub enum PostgresError {
     /// The named field of [`Settings`] is below one millisecond.
     #[error("the setting {0} must be at least a millisecond")]
     TooShort(&'static str),
+    /// The server returned NULL, or no row, for the named value.
+    #[error(
+        "the server returns no value for {0}: let the role read it, and connect directly or \
+         through a pooler in session mode"
+    )]
+    MissingValue(&'static str),
 }

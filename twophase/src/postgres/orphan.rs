@@ -1,7 +1,11 @@
 //! Orphans: transactions that a participant prepared when it ran with `start`. Once it runs with
 //! `start_as`, it uses different names and no longer recognizes them.
 
-use super::{PostgresError, dialect::TAKEN_WITHIN, session::Session};
+use super::{
+    PostgresError,
+    dialect::TAKEN_WITHIN,
+    session::{Session, text},
+};
 use std::{
     collections::BTreeSet,
     format,
@@ -37,14 +41,10 @@ impl Orphans {
         if self.left().as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(());
         }
-        let only = &self.only;
-        let look = format!(
-            "SELECT gid FROM pg_prepared_xacts \
-             WHERE gid ~ '^{only}[0-9]+:' AND database = current_database()"
-        );
-        let rows = session.query(&look).await?;
-        let names = rows.iter().filter_map(|row| row.get(0).map(String::from));
-        let mut found: BTreeSet<_> = names.collect();
+        let pattern = format!("^{}[0-9]+:", self.only);
+        let sql =
+            "SELECT gid FROM pg_prepared_xacts WHERE gid ~ $1 AND database = current_database()";
+        let mut found = BTreeSet::from_iter(session.execute(sql, &[text(&pattern)]).await?);
         let mut left = self.left();
         if let Some(left) = &*left {
             found.retain(|name| left.contains(name));
@@ -64,18 +64,16 @@ impl Orphans {
         if session.is_in_recovery {
             return Ok(());
         }
-        let only = &self.only;
-        let runs = format!(
-            "SELECT FROM pg_stat_activity \
-             WHERE application_name ~ '^{only}[0-9]+:$' AND datname = current_database()"
-        );
+        let pattern = format!("^{}[0-9]+:$", self.only);
+        let runs = "SELECT pid::text FROM pg_stat_activity \
+                    WHERE application_name ~ $1 AND datname = current_database()";
         let until = Instant::now() + TAKEN_WITHIN;
         loop {
             match self.refuse(session).await {
                 Err(PostgresError::PreparedByStart(_)) if Instant::now() > until => return Ok(()),
                 // The server may not have noticed yet that the participant has exited.
                 Err(PostgresError::PreparedByStart(_))
-                    if !session.query(&runs).await?.is_empty() =>
+                    if !session.execute(runs, &[text(&pattern)]).await?.is_empty() =>
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

@@ -1,7 +1,7 @@
 //! Connections to the database.
 
 use super::{PostgresError, Settings, hosts::reach, marker::Markers, primary::Instance};
-use core::{fmt, future::Future, future::poll_fn, pin::Pin};
+use core::{fmt, future::Future, future::poll_fn, pin::Pin, str::FromStr};
 use std::{
     boxed::Box,
     format,
@@ -15,14 +15,40 @@ use tokio_postgres::{
     AsyncMessage, Client, Connection, SimpleQueryMessage, SimpleQueryRow, Socket,
     error::Severity,
     tls::{MakeTlsConnect, TlsConnect},
+    types::{ToSql, Type},
 };
 
 /// The server process behind a connection. PIDs are reused, so the start time is part of the
 /// identity.
 #[derive(Clone, Debug)]
 pub(crate) struct Backend {
-    pub(super) pid: String,
-    pub(super) started: String,
+    pub(super) pid: i32,
+    pub(super) started: i64,
+}
+
+/// The value of a placeholder in a statement.
+pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
+pub(super) fn text(value: &(impl ToSql + Sync)) -> Parameter<'_> {
+    (value, Type::TEXT)
+}
+
+/// Quotes a value for a statement that takes no parameters, such as `SET` or `COMMIT PREPARED`. The
+/// result does not depend on `standard_conforming_strings`.
+pub(super) fn literal(value: &str) -> String {
+    let escaped = value.replace('\'', "''").replace('\\', r"\\");
+    let prefix = if value.contains('\\') { "E" } else { "" };
+    format!("{prefix}'{escaped}'")
+}
+
+/// Parses a column that must have a value. `name` is for the error.
+pub(super) fn required<T: FromStr>(
+    row: Option<&SimpleQueryRow>,
+    column: usize,
+    name: &'static str,
+) -> Result<T, PostgresError> {
+    let value = row.and_then(|row| row.get(column)?.parse().ok());
+    value.ok_or(PostgresError::MissingValue(name))
 }
 
 /// A connection.
@@ -62,6 +88,38 @@ impl Session {
             _ => None,
         });
         Ok(rows.collect())
+    }
+
+    /// Executes one statement with parameters, in one round trip. Returns the first column, which
+    /// must be text and never NULL.
+    pub(super) async fn execute(
+        &self,
+        sql: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<String>, PostgresError> {
+        let rows = tokio::time::timeout(self.timeout, self.client.query_typed(sql, parameters));
+        let rows = rows.await.map_err(|_| PostgresError::Silent)??;
+        rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+    }
+
+    /// Like [`execute`](Self::execute), in a transaction of its own with these `SET` statements.
+    pub(super) async fn transact(
+        &self,
+        settings: &[&str],
+        sql: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<String>, PostgresError> {
+        let begin = format!("BEGIN; {}", settings.join("; "));
+        // The first poll sends all three in order, so neither an error nor a cancellation leaves
+        // the transaction open. After an error, COMMIT rolls back.
+        let (begun, rows, committed) = tokio::join!(
+            biased;
+            self.query(&begin),
+            self.execute(sql, parameters),
+            self.query("COMMIT")
+        );
+        let rows = begun.and(rows)?;
+        committed.map(|_| rows)
     }
 
     /// Takes the warnings of the last query. The server sends them before the response.
@@ -133,10 +191,7 @@ impl Session {
         });
         let mut session = Self {
             client,
-            backend: Backend {
-                pid: String::new(),
-                started: String::new(),
-            },
+            backend: Backend { pid: 0, started: 0 },
             is_in_recovery: false,
             instance: Instance::default(),
             markers: Markers::None,
@@ -147,23 +202,21 @@ impl Session {
         let limits = limits(settings);
         let rows = session
             .query(&format!(
-                "{limits}; SELECT pid, {BACKEND_STARTED}, pg_is_in_recovery(), \
-                 CASE WHEN pg_is_in_recovery() THEN '' ELSE ({SERVER}) END, {STARTED}, {DURABLE} \
-                 FROM pg_stat_activity WHERE pid = pg_backend_pid()"
+                "{limits}; SELECT pg_is_in_recovery(), \
+                 CASE WHEN pg_is_in_recovery() THEN '' ELSE ({SERVER}) END, {STARTED}, {DURABLE}; \
+                 {AS_LOGIN}; SELECT pid, {BACKEND_STARTED} FROM pg_stat_activity WHERE pid = pg_backend_pid()"
             ))
             .await?;
-        if let Some(row) = rows.first() {
-            let column = |index| row.get(index).map(String::from).unwrap_or_default();
-            session.backend = Backend {
-                pid: column(0),
-                started: column(1),
-            };
-            session.is_in_recovery = row.get(2) == Some("t");
-            session.instance = Instance {
-                server: column(3),
-                started: column(4),
-            };
-        }
+        let (server, backend) = (rows.first(), rows.get(1));
+        session.is_in_recovery = required::<char>(server, 0, "pg_is_in_recovery()")? == 't';
+        session.instance = Instance {
+            server: required(server, 1, "pg_control_system()")?,
+            started: required(server, 2, "pg_postmaster_start_time()")?,
+        };
+        session.backend = Backend {
+            pid: required(backend, 0, "pg_stat_activity.pid")?,
+            started: required(backend, 1, "pg_stat_activity.backend_start")?,
+        };
         Ok(session)
     }
 
@@ -178,6 +231,10 @@ impl Session {
         other.is_in_recovery && !self.is_in_recovery || self.instance.replaces(&other.instance)
     }
 }
+
+/// Backends belong to the role that logged in. A default role (`ALTER ROLE … SET role`) may neither
+/// see their start times nor terminate them, so this drops it until the transaction ends.
+pub(super) const AS_LOGIN: &str = "SET LOCAL ROLE NONE";
 
 /// An SQL expression for the server's start time.
 pub(super) const STARTED: &str = "extract(epoch FROM pg_postmaster_start_time())";

@@ -2,9 +2,9 @@
 
 use crate::{
     databases::until,
-    participant::{Participant, YES, commit, server_with, settings},
+    participant::{Participant, YES, commit, insert, server_with, settings, t},
 };
-use mysql_async::prelude::Queryable as _;
+use mysql_async::{OptsBuilder, prelude::Queryable as _};
 use std::time::Duration;
 
 /// Runs several times, because resetting a connection restores the defaults.
@@ -43,4 +43,25 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
         participant.end(commit(sequence)).await;
     }
     assert_eq!(server.number("SELECT value FROM t").await, 33);
+}
+
+/// An administrator has created the outcome table without the default for `decided`.
+pub(crate) async fn a_null_in_the_outcome_table_blocks_no_recovery() {
+    let server = server_with(&[]).await;
+    let table = "CREATE TABLE bank.atomic_commit_outcome \
+                 (name varchar(128) PRIMARY KEY, decided datetime)";
+    server.run(table).await;
+    let uncached = || {
+        OptsBuilder::from_opts(server.opts())
+            .stmt_cache_size(0)
+            .into()
+    };
+    let mut participant = Participant::start(uncached()).await;
+    participant.found().await;
+    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
+    drop(participant);
+    let mut participant = Participant::start(uncached()).await;
+    assert_eq!(participant.found().await, [t(1)]);
+    participant.end(commit(1)).await;
+    assert_eq!(server.number("SELECT id FROM t").await, 1);
 }

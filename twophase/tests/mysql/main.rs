@@ -88,6 +88,7 @@ tests! {
     starts::a_table_without_transactions_stops_new_work,
     starts::a_table_that_is_being_created_delays_no_work,
     starts::a_role_is_told_its_missing_privileges,
+    defaults::a_null_in_the_outcome_table_blocks_no_recovery,
     defaults::work_that_waits_for_a_row_commits_whatever_the_defaults,
     tls::each_ssl_mode_verifies_what_it_promises,
     votes::work_is_voted_as_it_ends,
