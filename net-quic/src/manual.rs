@@ -3,9 +3,6 @@
 #[doc = include_str!("../../docs/guides/clients.md")]
 struct Clients;
 
-#[doc = include_str!("../../docs/guides/databases.md")]
-struct Databases;
-
 #[doc = include_str!("../../docs/guides/testing.md")]
 struct Testing;
 

@@ -4,8 +4,11 @@
 use core::fmt::Display;
 use percent_encoding::percent_decode_str;
 use rustls::{
-    RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    CertificateError, RootCertStore,
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject as _},
+    },
 };
 use std::{
     format,
@@ -60,7 +63,8 @@ pub(crate) fn take_from_url(
         let pair = parameter.split_once('=');
         let (key, value) = pair.ok_or_else(|| invalid("expected NAME=VALUE after `?` and `&`"))?;
         if !take(&decode(key)?, decode(value)?.into()) {
-            kept.push(parameter);
+            // `tokio_postgres` would take an `@` here for the end of the credentials.
+            kept.push(parameter.replace('@', "%40"));
         }
     }
     Ok(match kept.is_empty() {
@@ -98,7 +102,14 @@ impl ClientFiles {
     ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), ConnectionStringError> {
         let chain = read_certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key);
-        Ok((chain, key.map_err(|why| unusable(&self.key, why))?))
+        let key = key.map_err(|why| match why {
+            pem::Error::Io(_) => unusable(&self.key, why),
+            _ => unusable(
+                &self.key,
+                "no unencrypted key found (`openssl pkey` converts an encrypted or DER key)",
+            ),
+        });
+        Ok((chain, key?))
     }
 }
 
@@ -111,7 +122,9 @@ pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, ConnectionStringE
     Ok(roots)
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConnectionStringError> {
+pub(crate) fn read_certificates(
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, ConnectionStringError> {
     let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
     let certificates: Vec<_> = certificates.map_err(|why| unusable(path, why))?;
     match certificates.is_empty() {
@@ -125,4 +138,45 @@ pub(crate) fn unusable(path: &Path, reason: impl Display) -> ConnectionStringErr
         path: path.into(),
         reason: reason.to_string(),
     }
+}
+
+/// Whether `name` is one of the servers' names for UTF-8.
+pub(crate) fn is_utf8(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace(['-', '_'], "");
+    ["utf8", "utf8mb3", "utf8mb4", "unicode"].contains(&name.as_str())
+}
+
+/// The remedy for a rejected certificate. rustls is stricter than the OpenSSL of the native clients,
+/// and often reports only the name of a rule. `ca_parameter` names the file of trusted CAs.
+pub(crate) fn certificate_remedy(error: &rustls::Error, ca_parameter: &str) -> Option<String> {
+    use CertificateError as E;
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return None;
+    };
+    Some(match error {
+        E::UnknownIssuer => format!(
+            "no trusted CA has signed the server's certificate: name that CA's file in {ca_parameter}"
+        ),
+        E::NotValidForName | E::NotValidForNameContext { .. } => {
+            "connect to a host that the certificate lists, or reissue it with this host in its \
+             subjectAltName; the common name is not enough"
+                .into()
+        }
+        E::Expired | E::ExpiredContext { .. } | E::NotValidYet | E::NotValidYetContext { .. } => {
+            "renew the server's certificate, or correct the clock".into()
+        }
+        E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
+            "reissue the server's certificate with extendedKeyUsage=serverAuth".into()
+        }
+        E::Other(_) | E::BadEncoding => {
+            "the certificates of server and client must be X.509 version 3, and not marked as a \
+             CA, as self-signed ones often are: reissue them with basicConstraints=CA:FALSE and a \
+             subjectAltName"
+                .into()
+        }
+        _ => format!(
+            "check that {ca_parameter} names the current CA, and reissue a certificate that uses \
+             SHA-1 or an RSA key of fewer than 2048 bits"
+        ),
+    })
 }

@@ -26,6 +26,8 @@ mod claim;
 mod commits;
 pub(crate) mod connection_string;
 mod jobs;
+#[cfg(doctest)]
+mod manual;
 mod name;
 mod outcome;
 mod participation;

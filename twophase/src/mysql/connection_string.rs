@@ -1,12 +1,14 @@
 //! URLs with the TLS parameters of MySQL's own clients.
 
 use crate::database::connection_string::{
-    ClientFiles, ConnectionStringError, invalid, read_roots, take_from_url,
+    ClientFiles, ConnectionStringError, certificate_remedy, invalid, is_utf8, read_roots,
+    take_from_url,
 };
-use mysql_async::{ClientIdentity, Opts, OptsBuilder, SslOpts};
+use core::{error::Error, iter};
+use mysql_async::{ClientIdentity, Opts, OptsBuilder, SslOpts, UrlError};
 use rustls::crypto::{CryptoProvider, ring};
 use std::{
-    format,
+    format, io,
     path::PathBuf,
     string::{String, ToString as _},
 };
@@ -22,7 +24,7 @@ use std::{
 /// | `VERIFY_IDENTITY` | always | the host name, and the CA in `ssl-ca` or else a public one |
 ///
 /// `ssl-cert` and `ssl-key` name a client certificate, and imply `REQUIRED`. Spellings such as
-/// `sslMode` and `ssl_mode` work too.
+/// `sslMode` and `ssl_mode` work too. `charset` must name UTF-8: sessions always use `utf8mb4`.
 ///
 /// Two limits come from `mysql_async` 0.37. It cannot fall back to plain text, so `PREFERRED` is
 /// rejected. And it checks the host name whenever it checks the CA, even if asked not to.
@@ -31,7 +33,7 @@ use std::{
 /// Fails for an unknown parameter or value, and for a file that cannot be used.
 pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
     let (mut mode, mut ca, mut certificate, mut key) = (None, None, None, None);
-    let mut library_option = None;
+    let (mut library_option, mut charset) = (None, None);
     let rest = take_from_url(url, |name, value| {
         if [
             "require_ssl",
@@ -48,11 +50,24 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
             "sslca" => ca = Some(value),
             "sslcert" => certificate = Some(value),
             "sslkey" => key = Some(value),
+            "charset" | "characterencoding" | "defaultcharacterset" => charset = Some(value),
             _ => return false,
         }
         true
     })?;
-    let mut opts = Opts::from_url(&rest).map_err(|why| invalid(why.to_string()))?;
+    if let Some(charset) = charset.filter(|charset| !is_utf8(charset)) {
+        return Err(invalid(format!(
+            "charset={charset} is not supported, because Rust's strings are UTF-8: use utf8mb4, \
+             which the server converts for each column"
+        )));
+    }
+    let mut opts = Opts::from_url(&rest).map_err(|why| match why {
+        UrlError::UnknownParameter { .. } => invalid(format!(
+            "{why}: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, with only the parameters in \
+             docs/reference/mysql.md"
+        )),
+        _ => invalid(why.to_string()),
+    })?;
     let client = ClientFiles::new(certificate, key, "ssl-cert and ssl-key")?;
     let implied = match (&ca, &client) {
         (Some(_), _) => Some("VERIFY_CA"),
@@ -113,6 +128,18 @@ fn tls_options(
     Ok(tls)
 }
 
+/// The remedy, if a certificate has caused this error.
+pub(super) fn tls_remedy(error: &(dyn Error + 'static)) -> Option<String> {
+    iter::successors(Some(error), |cause| (*cause).source()).find_map(|cause| {
+        // `source` skips the error that an I/O error wraps.
+        let tls = match cause.downcast_ref::<io::Error>() {
+            Some(wrapper) => wrapper.get_ref()?.downcast_ref()?,
+            None => cause.downcast_ref()?,
+        };
+        certificate_remedy(tls, "ssl-ca")
+    })
+}
+
 /// Makes `ring` the process-wide provider of rustls, unless the program has installed one. The
 /// client library cannot be given a provider, and rustls panics if it has to choose between two,
 /// as in any program that also depends on rustls with its default features.
@@ -135,6 +162,8 @@ mod tests {
     fn the_mode_selects_encryption_and_verification() {
         for (query, verifies) in [
             ("", None),
+            ("charset=utf8mb4", None),
+            ("characterEncoding=UTF-8", None),
             ("ssl-mode=DISABLED", None),
             ("require_ssl=false", None),
             ("ssl-mode=REQUIRED", Some(false)),
@@ -157,6 +186,8 @@ mod tests {
             ("ssl-mode=VERIFY_CA", "needs ssl-ca"),
             ("ssl-ca=%2Fmissing.pem", "/missing.pem"),
             ("ssl-key=a.pem", "both ssl-cert and ssl-key"),
+            ("charset=latin1", "use utf8mb4"),
+            ("port=3307", "HOST:PORT"),
             ("ssl-crl=a.pem", "`ssl-crl'"),
             ("ssl-mode=DISABLED&require_ssl=true", "not both"),
             ("verify_identity=true", "needs require_ssl=true"),

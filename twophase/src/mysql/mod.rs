@@ -197,7 +197,10 @@ fn describe_error(error: &mysql_async::Error) -> String {
         mysql_async::Error::Server(said) => {
             format!("{} ({}): {}", said.code, said.state, said.message)
         }
-        other => other.to_string(),
+        other => match connection_string::tls_remedy(other) {
+            Some(remedy) => format!("{other}: {remedy}"),
+            None => other.to_string(),
+        },
     }
 }
 

@@ -1,7 +1,7 @@
 //! Connection strings with libpq's TLS parameters.
 
 use super::{
-    describe_error,
+    describe_error, libpq,
     tls::{Roots, Tls},
 };
 use crate::database::connection_string::{
@@ -10,6 +10,7 @@ use crate::database::connection_string::{
 use std::{
     format,
     string::{String, ToString as _},
+    vec::Vec,
 };
 use tokio_postgres::{Config, config::SslMode};
 
@@ -40,12 +41,15 @@ use tokio_postgres::{Config, config::SslMode};
 ///
 /// `sslrootcert=system` implies `verify-full`. `sslcert` and `sslkey` name a client certificate.
 /// Unlike libpq, this reads neither `~/.postgresql` nor `PG…` variables, does not retry without TLS
-/// after a failure, and matches the host only against subject alternative names.
+/// after a failure, and ignores the common name of a certificate that a CA has issued. `sslrootcert`
+/// may name the server's own self-signed certificate. `docs/reference/postgresql.md` lists the other
+/// parameters.
 ///
 /// # Errors
 /// Fails for an unknown parameter or value, and for a file that cannot be used.
 pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringError> {
     let (mut mode, mut root, mut certificate, mut key) = (None, None, None, None);
+    let mut parameters = Vec::new();
     let take = |name: &str, value: String| {
         match name {
             "sslmode" => mode = Some(value),
@@ -54,6 +58,7 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
             "sslrootcert" => root = Some(value),
             "sslcert" => certificate = Some(value),
             "sslkey" => key = Some(value),
+            _ if libpq::NAMES.contains(&name) => parameters.push((name.into(), value)),
             _ => return false,
         }
         true
@@ -63,7 +68,13 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
         true => take_from_url(connection_string, take)?,
         false => take_from_pairs(connection_string, take)?,
     };
-    let mut config: Config = rest.parse().map_err(|why| invalid(describe_error(&why)))?;
+    let parsed: Config = rest.parse().map_err(|why| {
+        let why = describe_error(&why);
+        invalid(format!(
+            "{why}: use only the parameters and values in docs/reference/postgresql.md"
+        ))
+    })?;
+    let mut config = libpq::apply(&parsed, &parameters)?;
 
     let is_system = root.as_deref() == Some("system");
     let default = if is_system { "verify-full" } else { "prefer" };
@@ -170,6 +181,33 @@ mod tests {
     }
 
     #[test]
+    fn parameters_mean_what_they_mean_to_libpq() {
+        for (given, expected) in [
+            ("postgres://a/d?port=6", "host=a port=6 dbname=d"),
+            ("postgres://a:1,b:2?port=6", "host=a,b port=6"),
+            ("postgres://a:1?host=/run/b", "host=/run/b port=1"),
+            ("postgres://?host=a,b&port=1,", "host=a,b port=1,5432"),
+            ("postgres://a:1/?user=u@b", "host=a port=1 user=u@b"),
+            ("tcp_user_timeout=9000", "tcp_user_timeout=9"),
+            ("keepalives_count=3", "keepalives_retries=3"),
+            ("tcp_user_timeout=0 keepalives_count=0", ""),
+            (
+                "target_session_attrs=primary",
+                "target_session_attrs=read-write",
+            ),
+            ("gssencmode=disable client_encoding=utf-8 sslsni=1", ""),
+            ("fallback_application_name=b", "application_name=b"),
+            (
+                "application_name=a fallback_application_name=b",
+                "application_name=a",
+            ),
+        ] {
+            let (config, _) = parse(given).expect(given);
+            assert_eq!(config, expected.parse().expect(expected), "{given}");
+        }
+    }
+
+    #[test]
     fn an_error_names_the_remedy_and_not_the_password() {
         for (given, expected) in [
             ("sslmode=verify_full", "verify-ca or verify-full"),
@@ -179,6 +217,13 @@ mod tests {
                 "needs sslmode=verify-full",
             ),
             ("sslcert=a.pem", "both sslcert and sslkey"),
+            ("gssencmode=require", "encrypt with sslmode"),
+            ("client_encoding=LATIN1", "use UTF8"),
+            ("target_session_attrs=standby", "use primary"),
+            ("ssl_min_protocol_version=TLSv1.3", "on the server"),
+            ("tcp_user_timeout=5s", "without a unit"),
+            ("host=a port=1,2", "one for each host"),
+            ("requirepeer=postgres", "postgresql.md"),
             ("sslcrl=a.pem", "unknown option `sslcrl`"),
             ("sslrootcert='/missing ca.pem'", "/missing ca.pem"),
             ("sslrootcert=/dev/null", "no certificate found"),

@@ -157,7 +157,7 @@ fn each_host(database: &Config) -> Vec<Config> {
 }
 
 /// Copies all settings except hosts and ports, because the client library cannot remove a host.
-fn without_host(database: &Config) -> Config {
+pub(super) fn without_host(database: &Config) -> Config {
     let mut host = Config::new();
     if let Some(user) = database.get_user() {
         host.user(user);

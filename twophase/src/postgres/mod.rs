@@ -57,10 +57,12 @@
 mod connection_string;
 mod dialect;
 mod hosts;
+mod libpq;
 mod marker;
 mod orphan;
 mod primary;
 mod resource;
+mod self_signed;
 mod session;
 mod tls;
 

@@ -1,10 +1,13 @@
 //! A TLS connector with libpq's levels of verification.
 
+use super::self_signed::SelfSigned;
 use crate::database::connection_string::{
-    ClientFiles, ConnectionStringError, invalid, read_roots, unusable,
+    ClientFiles, ConnectionStringError, certificate_remedy, invalid, read_certificates, read_roots,
+    unusable,
 };
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -12,13 +15,15 @@ use rustls::{
     crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
+    sign::{CertifiedKey, SingleCertAndKey},
 };
-use std::{format, path::PathBuf, sync::Arc, vec::Vec};
+use std::{format, io, path::PathBuf, sync::Arc, vec::Vec};
 use tokio_postgres::{Socket, tls::MakeTlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use x509_cert::{
     Certificate,
     der::{Decode as _, Encode as _},
+    spki::SubjectPublicKeyInfoOwned,
 };
 
 /// The TLS connector that [`parse`](super::parse) returns. It also works with
@@ -79,25 +84,57 @@ impl Tls {
                 Some(Roots::System(roots)) => Some(Arc::clone(roots)),
                 None => None,
             },
+            listed: match &self.roots {
+                Some(Roots::File(path)) => read_certificates(path)?,
+                _ => Vec::new(),
+            },
             verifies_name: self.verifies_name,
             algorithms: provider.signature_verification_algorithms,
         };
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|why| invalid(format!("the installed crypto provider is unusable: {why}")))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.client {
             Some(files) => {
-                let (chain, key) = files.read()?;
-                let config = builder.with_client_auth_cert(chain, key);
-                config.map_err(|why| unusable(&files.key, why))?
+                builder.with_client_cert_resolver(Arc::new(client_key(files, &provider)?))
             }
             None => builder.with_no_client_auth(),
         };
         // `sslnegotiation=direct` requires ALPN.
         config.alpn_protocols = [b"postgresql".to_vec()].into();
         Ok(config)
+    }
+}
+
+/// Loads a client certificate of any X.509 version: only the server has to accept it.
+fn client_key(
+    files: &ClientFiles,
+    provider: &CryptoProvider,
+) -> Result<SingleCertAndKey, ConnectionStringError> {
+    let (chain, key) = files.read()?;
+    let key = provider.key_provider.load_private_key(key);
+    let key = key.map_err(|why| unusable(&files.key, why))?;
+    let certified = public_key(&chain[0]).ok().and_then(|key| key.to_der().ok());
+    if let (Some(own), Some(certified)) = (key.public_key(), certified)
+        && own[..] != certified[..]
+    {
+        return Err(unusable(&files.key, "it is not the key of sslcert"));
+    }
+    Ok(CertifiedKey::new(chain, key).into())
+}
+
+/// rustls cannot parse X.509 version 1, which `openssl x509 -req` long produced by default. This can.
+fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoOwned, CertificateError> {
+    let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(parsed.tbs_certificate.subject_public_key_info)
+}
+
+fn with_remedy(error: Error) -> Error {
+    match certificate_remedy(&error, "sslrootcert") {
+        Some(remedy) => OtherError(Arc::new(io::Error::other(format!("{error}: {remedy}")))).into(),
+        None => error,
     }
 }
 
@@ -118,6 +155,8 @@ impl MakeTlsConnect<Socket> for Tls {
 #[derive(Debug)]
 struct Verifier {
     roots: Option<Arc<RootCertStore>>,
+    /// The certificates in `sslrootcert`.
+    listed: Vec<CertificateDer<'static>>,
     verifies_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -131,14 +170,17 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(roots) = &self.roots {
-            let parsed = ParsedCertificate::try_from(end_entity)?;
-            let all = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
-            if self.verifies_name {
-                verify_server_name(&parsed, name)?;
-            }
-        }
+        let name = self.verifies_name.then_some(name);
+        let verified = match (&self.roots, SelfSigned::among(&self.listed, end_entity)) {
+            (None, _) => Ok(()),
+            (Some(_), Some(certificate)) => certificate.verify(name, now),
+            (Some(roots), None) => ParsedCertificate::try_from(end_entity).and_then(|parsed| {
+                let all = self.algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
+                name.map_or(Ok(()), |name| verify_server_name(&parsed, name))
+            }),
+        };
+        verified.map_err(with_remedy)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -148,7 +190,13 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if ParsedCertificate::try_from(certificate).is_err() {
+            // rustls verifies with a bare key only under the stricter rules of TLS 1.3. Servers
+            // normally choose a signature scheme that satisfies them.
+            return self.verify_tls13_signature(message, certificate, signature);
+        }
         crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+            .map_err(with_remedy)
     }
 
     fn verify_tls13_signature(
@@ -159,14 +207,14 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.algorithms;
         if ParsedCertificate::try_from(certificate).is_ok() {
-            return crypto::verify_tls13_signature(message, certificate, signature, algorithms);
+            return crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+                .map_err(with_remedy);
         }
-        // rustls cannot parse X.509 version 1, which `openssl x509 -req` long produced by default.
-        // Such a certificate gets here only in a mode that accepts any certificate.
-        let key = Certificate::from_der(certificate)
-            .and_then(|parsed| parsed.tbs_certificate.subject_public_key_info.to_der())
-            .map_err(|_| CertificateError::BadEncoding)?;
+        // Such a certificate gets here only if `sslrootcert` contains it, or the mode accepts any.
+        let key = public_key(certificate)?.to_der();
+        let key = key.map_err(|_| CertificateError::BadEncoding)?;
         crypto::verify_tls13_signature_with_raw_key(message, &key.into(), signature, algorithms)
+            .map_err(with_remedy)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

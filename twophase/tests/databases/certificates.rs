@@ -40,6 +40,42 @@ pub(crate) fn write(dir: &Path) {
     }
 }
 
+/// Replaces the server's certificate with a self-signed one for 127.0.0.1 that is marked as a CA, as
+/// those of `openssl req -x509` are.
+pub(crate) fn self_sign(dir: &Path, adjust: fn(&mut CertificateParams)) {
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "localhost");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    adjust(&mut params);
+    let key = KeyPair::generate().unwrap();
+    fs::write(
+        dir.join("server.pem"),
+        params.self_signed(&key).unwrap().pem(),
+    )
+    .unwrap();
+    fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
+}
+
+/// Replaces the CA, and gives server and client a certificate of X.509 version 1 from it. `rcgen`
+/// cannot create those; `openssl ca` of OpenSSL 3.0 has.
+pub(crate) fn use_version_1(dir: &Path) {
+    fs::write(dir.join("ca.pem"), include_str!("version-1/ca.pem")).unwrap();
+    for name in ["server", "client"] {
+        fs::write(
+            dir.join(format!("{name}.pem")),
+            include_str!("version-1/leaf.pem"),
+        )
+        .unwrap();
+        fs::write(
+            dir.join(format!("{name}.key")),
+            include_str!("version-1/leaf.key"),
+        )
+        .unwrap();
+    }
+}
+
 /// A free TCP port on loopback, outside the range that the system assigns to connections.
 pub(crate) fn free_port() -> u16 {
     loop {

@@ -1,7 +1,7 @@
 //! TLS, with URLs as providers print them.
 
 use crate::{
-    databases::bank::Database as _,
+    databases::{bank::Database as _, certificates},
     participant::{Participant, YES, commit, insert},
     servers::Server,
 };
@@ -10,7 +10,7 @@ use rustls::crypto::CryptoProvider;
 use twophase::mysql;
 
 pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
-    let (server, port) = Server::with_tls().await;
+    let (mut server, port) = Server::with_tls().await;
     server.run("CREATE TABLE bank.t (id int PRIMARY KEY)").await;
     let dir = server.socket().parent().unwrap().display().to_string();
     let url = |host: &str, query: &str| {
@@ -60,4 +60,20 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     assert!(connect(named, identity).await.is_err());
     let mutual = format!("{identity}&ssl-cert=DIR/client.pem&ssl-key=DIR/client.key");
     connect(named, &mutual).await.unwrap();
+
+    // The native client accepts these certificates. The client library cannot be made to.
+    let error = async |query: &str| {
+        let error = connect(named, query).await.expect_err(query);
+        mysql::MysqlError::from(error).to_string()
+    };
+    certificates::self_sign(dir.as_ref(), |_| {});
+    server.restart_with(&[]).await;
+    let self_signed = error("ssl-ca=DIR/server.pem").await;
+    assert!(self_signed.contains("CA:FALSE"), "{self_signed}");
+    certificates::use_version_1(dir.as_ref());
+    server.restart_with(&[]).await;
+    for query in ["ssl-mode=REQUIRED", &mutual] {
+        let old = error(query).await;
+        assert!(old.contains("X.509 version 3"), "{old}");
+    }
 }

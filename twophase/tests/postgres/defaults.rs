@@ -1,11 +1,11 @@
 //! Settings that a role, a database or the server imposes on the participant's sessions.
 
 use crate::{
-    databases::{bank::Database as _, until},
-    participant::{Participant, Script, YES, abort, commit, t, words},
+    databases::{TIMEOUT, bank::Database as _, proxy::Fault, until},
+    participant::{Participant, Script, YES, abort, commit, past, t, words},
     servers::Server,
 };
-use consensus_core::ClusterId;
+use consensus_core::{ClusterId, contract::atomic_commit::Event, service::external::Resource as _};
 use twophase::postgres::{Postgres, PostgresError, Settings};
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -57,4 +57,46 @@ pub(crate) async fn stricter_defaults_apply_to_the_work_and_block_no_recovery() 
     assert_eq!(participant.found().await, [t(1)]);
     participant.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
+}
+
+/// Rotated credentials: each login acts as one owner, which may not see the login's backends.
+pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_rotation() {
+    let mut server = Server::with_table().await;
+    // The outcome table gets a name that is hard to quote.
+    let roles = r#"CREATE ROLE owner; GRANT ALL ON t TO owner;
+        CREATE ROLE monday LOGIN IN ROLE owner; ALTER ROLE monday SET role = owner;
+        CREATE ROLE tuesday LOGIN IN ROLE owner; ALTER ROLE tuesday SET role = owner;
+        CREATE SCHEMA "a\'b" AUTHORIZATION owner;
+        ALTER DATABASE postgres SET search_path = "a\'b", public;
+        ALTER DATABASE postgres SET standard_conforming_strings = off"#;
+    server.query(roles).await;
+    let work = "INSERT INTO t SELECT 1 WHERE current_user = 'owner'";
+    let mut config = past(Fault::LosesAnswer, &server);
+    config.user("monday");
+    let mut participant = Participant::start(config).await;
+    participant.found().await;
+    assert_eq!(participant.prepare(1, work).await, YES);
+    drop(participant);
+
+    let mut config = server.config();
+    config.user("tuesday");
+    let mut settings = Settings::new(config, ClusterId(7));
+    settings.statement_timeout = TIMEOUT * 10;
+    let mut participant = Participant::start_with(settings).await;
+    assert_eq!(participant.found().await, [t(1)]);
+    server.running().end_by("-INT");
+    server.restart().await;
+    participant.end(commit(1)).await;
+    assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
+
+    // Aborting running work terminates its backend.
+    let (transaction, work) = (t(2), "SELECT pg_sleep(1000)".into());
+    participant
+        .resource
+        .tell(Event::Prepare { transaction, work });
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let has_sleepers = async |count| (server.number(sleeping).await == count).then_some(());
+    until("the work runs", async || has_sleepers(1).await).await;
+    participant.resource.tell(abort(2));
+    until("the work is stopped", async || has_sleepers(0).await).await;
 }

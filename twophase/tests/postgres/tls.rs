@@ -6,6 +6,7 @@ use crate::{
     servers::Server,
 };
 use consensus_core::{ClusterId, NodeId};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
 use twophase::postgres::{self, Postgres, Settings};
 
 /// Whether the connection is encrypted and has a client certificate, or the error.
@@ -89,4 +90,71 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
     );
     participant.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
+}
+
+pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
+    let (mut server, port) = Server::with_tls().await;
+    let dir = server.socket().to_owned();
+    let check = async |parameters: &str, expected: Result<(), &str>| {
+        let parameters = parameters.replace("DIR", dir.to_str().unwrap());
+        let address = format!("hostaddr=127.0.0.1 port={port} dbname=postgres");
+        let result = connect(&format!("{address} user=bank password=secret {parameters}")).await;
+        match (result, expected) {
+            (Ok(found), Ok(())) => assert_eq!(found, (true, parameters.contains("sslcert"))),
+            (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
+            (result, _) => panic!("{parameters}: {result:?}, expected {expected:?}"),
+        }
+    };
+    // The results for the subject alternative name, and for the common name.
+    type Case = (fn(&mut CertificateParams), [Result<(), &'static str>; 2]);
+    let cases: [Case; 5] = [
+        (|_| {}, [Ok(()), Err("subjectAltName")]),
+        (
+            |it| it.subject_alt_names.clear(),
+            [Err("subjectAltName"), Ok(())],
+        ),
+        (
+            |it| it.not_after = date_time_ymd(2001, 1, 1),
+            [Err("renew"); 2],
+        ),
+        (
+            |it| it.not_before = date_time_ymd(3001, 1, 1),
+            [Err("clock"); 2],
+        ),
+        (
+            |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
+            [Err("serverAuth"); 2],
+        ),
+    ];
+    for (adjust, results) in cases {
+        std::fs::copy(dir.join("server.pem"), dir.join("previous.pem")).unwrap();
+        certificates::self_sign(&dir, adjust);
+        server.running().end_by("-INT");
+        server.restart().await;
+        for (host, expected) in ["127.0.0.1", "localhost"].into_iter().zip(results) {
+            let full = format!("host={host} sslmode=verify-full sslrootcert=DIR/server.pem");
+            check(&full, expected).await;
+        }
+        // The same subject with another key is not trusted.
+        let other = "sslmode=verify-ca sslrootcert=DIR/previous.pem";
+        check(other, Err("invalid peer certificate")).await;
+    }
+
+    certificates::use_version_1(&dir);
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let limit = format!("ALTER SYSTEM SET ssl_max_protocol_version = '{version}'");
+        server.query(&limit).await;
+        server.running().end_by("-INT");
+        server.restart().await;
+        check(
+            "sslmode=require sslcert=DIR/client.pem sslkey=DIR/client.key",
+            Ok(()),
+        )
+        .await;
+        check(
+            "sslmode=verify-ca sslrootcert=DIR/ca.pem",
+            Err("X.509 version 3"),
+        )
+        .await;
+    }
 }

@@ -92,7 +92,10 @@ fn every_page_that_a_file_names_exists() {
 
 #[test]
 fn every_page_with_rust_samples_is_a_doc_test() {
-    let included = fs::read_to_string(root().join("net-quic/src/manual.rs")).expect("it is there");
+    let lists = ["net-quic/src/manual.rs", "twophase/src/database/manual.rs"];
+    let included = lists
+        .map(|list| fs::read_to_string(root().join(list)).expect(list))
+        .concat();
     let mut with_samples = 0;
     for page in pages() {
         let text = fs::read_to_string(&page).expect("it was found");
@@ -100,7 +103,7 @@ fn every_page_with_rust_samples_is_a_doc_test() {
         if lines.any(|line| line.starts_with("```rust") && !line.contains("ignore")) {
             let name = page.strip_prefix(root()).expect("it is in the repository");
             let name = name.display();
-            assert!(included.contains(&format!("\"../../{name}\"")), "{name}");
+            assert!(included.contains(&format!("../../{name}\"")), "{name}");
             with_samples += 1;
         }
     }
@@ -185,5 +188,14 @@ fn the_manual_explains_every_event_of_connections() {
     let is_event = |name: &&str| !name.starts_with("sent_") && !name.starts_with("received_");
     for name in Counter::ALL.iter().map(|c| c.name()).filter(is_event) {
         assert!(table.contains(&format!("`{name}`")), "{name}");
+    }
+}
+
+/// The option is not in POSIX, and takes different arguments in GNU and BSD `sed`.
+#[test]
+fn no_page_edits_files_in_place_with_sed() {
+    for page in pages() {
+        let text = fs::read_to_string(&page).expect("it was found");
+        assert!(!text.contains("sed -i "), "{}", page.display());
     }
 }

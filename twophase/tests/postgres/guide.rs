@@ -1,0 +1,55 @@
+//! The cluster of `docs/guides/databases.md`.
+
+use crate::{
+    databases::{bank::Database as _, until},
+    participant::Script,
+    servers::Server,
+};
+use consensus_core::{NodeId, service::external::NoResource};
+use net_quic::{ClusterDir, Role, TransactionError, processes::free_addresses};
+use twophase::{
+    TwoPhase,
+    postgres::{self, Postgres, Settings},
+};
+
+pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() {
+    let server = Server::start(8).await;
+    server
+        .query("CREATE TABLE t (id int PRIMARY KEY CHECK (id > 0))")
+        .await;
+    let directory = tempfile::tempdir().unwrap();
+    let dir =
+        ClusterDir::open_or_create(&directory.path().join("bank"), &free_addresses(3)).unwrap();
+    let coordinator = dir.start_participant::<TwoPhase, _>(NodeId(1), NoResource::default());
+    let mut nodes = vec![coordinator.await.unwrap()];
+    for node in [NodeId(2), NodeId(3)] {
+        let cluster = dir.identity(Role::Node(node)).unwrap().name().cluster;
+        let (database, tls) = postgres::parse(&server.address()).unwrap();
+        let bank = Postgres::start_as_with(node, Settings::new(database, cluster), Script, tls);
+        nodes.push(
+            dir.start_participant(node, bank.await.unwrap())
+                .await
+                .unwrap(),
+        );
+    }
+    let transactions = dir.client().unwrap().transactions(NodeId(1));
+    let insert = async |ids: [i32; 2]| {
+        let work = ids.map(|id| format!("INSERT INTO t VALUES ({id})"));
+        transactions.commit((2..).map(NodeId).zip(work)).await
+    };
+    // Attempts time out until the nodes have connected.
+    until("a transaction commits", async || insert([1, 2]).await.ok()).await;
+    let rejected = insert([3, -4]).await;
+    assert!(
+        matches!(rejected, Err(TransactionError::Aborted { .. })),
+        "{rejected:?}"
+    );
+    until("the outcomes are applied", async || {
+        (server.prepared().await == 0).then_some(())
+    })
+    .await;
+    assert_eq!(
+        server.query("SELECT id FROM t ORDER BY id").await,
+        ["1", "2"]
+    );
+}
