@@ -3,7 +3,6 @@
 use super::{Failure, Get, Group, Reply};
 use consensus_core::runtime::ReplicaWatch;
 use std::{
-    io::{self, Write as _},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -48,7 +47,7 @@ impl Changes {
             let count = self.rejected.fetch_add(1, Relaxed) + 1;
             // Log ever more rarely, so that an overload does not fill the disk.
             if count.is_power_of_two() {
-                let _ = writeln!(io::stderr(), "too many waiting requests: {count} rejected");
+                tracing::warn!("too many waiting requests: {count} rejected");
             }
             TooManyWaiters
         })

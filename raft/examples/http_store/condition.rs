@@ -38,6 +38,12 @@ impl Condition {
         })
     }
 
+    /// Holds while the key exists and, given that, exactly when `self` does.
+    pub(super) fn and_exists(mut self) -> Self {
+        self.if_match.get_or_insert(Tags::Any);
+        self
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -1,9 +1,10 @@
 //! Translates HTTP requests into commands and queries, and their results into responses.
 
 use super::{
-    Command, Failure, Group,
+    Command, Failure, Get, Group, Reply,
     changes::{Changes, TooManyWaiters},
     condition::{Condition, Unmet},
+    spelling::canonical,
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
@@ -85,7 +86,6 @@ where
     B: Body<Data = Bytes, Error: Into<Failure>>,
 {
     reject_unsupported(head)?;
-    let key = key(head);
     let condition = Condition::parse(&head.headers).map_err(bad_request)?;
     let value = receive(body).await.map_err(|error| {
         let why = net_quic::explain(&*error);
@@ -93,25 +93,52 @@ where
             "send text of at most {VALUE_MAX} bytes within {BODY_TIMEOUT:?}: {why}"
         ))
     })?;
-    let command = match head.method {
-        Method::PUT => Command::Put {
-            key,
-            value,
-            condition,
-        },
-        _ if value.is_empty() => Command::Delete { key, condition },
-        _ => return Err(bad_request("DELETE takes no content")),
-    };
-    let reply = group.call(&command).await;
-    let reply = reply.map_err(|error| failure(&head.method, &error.into()))?;
-    if reply.is_rejected {
-        return Err(precondition_failed());
+    if head.method == Method::DELETE && !value.is_empty() {
+        return Err(bad_request("DELETE takes no content"));
     }
+    let reply = execute(group, head, &value, &condition).await?;
     let done = response((StatusCode::NO_CONTENT, String::new()));
     Ok(match reply.version {
         0 => done,
         version => with_version(done, version),
     })
+}
+
+/// Writes or deletes the key in the spelling under which it is stored.
+async fn execute(
+    group: &Group,
+    head: &Parts,
+    value: &str,
+    condition: &Condition,
+) -> Result<Reply, Rejection> {
+    loop {
+        let found = group.read(&Get { key: key(head) }).await;
+        let found = found.map_err(|error| failure(&Method::GET, &error.into()))?;
+        condition
+            .check(found.version)
+            .map_err(|_| precondition_failed())?;
+        // An old spelling that is deleted meanwhile must not come back beside the canonical one.
+        let is_old = found.key.as_ref().is_some_and(|key| *key != canonical(key));
+        let condition = match is_old {
+            true => condition.clone().and_exists(),
+            false => condition.clone(),
+        };
+        let (key, value) = (found.key.unwrap_or_else(|| key(head)), value.to_owned());
+        let command = match head.method {
+            Method::PUT => Command::Put {
+                key,
+                value,
+                condition,
+            },
+            _ => Command::Delete { key, condition },
+        };
+        match group.call(&command).await {
+            Ok(reply) if !reply.is_rejected => return Ok(reply),
+            Ok(_) if is_old => {}
+            Ok(_) => return Err(precondition_failed()),
+            Err(error) => return Err(failure(&head.method, &error.into())),
+        }
+    }
 }
 
 /// Rejects everything that restricts or qualifies a write and that this store does not implement.
@@ -189,7 +216,9 @@ fn precondition_failed() -> Rejection {
 fn response((status, text): (StatusCode, String)) -> Response<String> {
     let mut response = Response::new(text);
     *response.status_mut() = status;
-    response
+    // Otherwise a browser guesses the type, and runs a value as a page or a script.
+    let response = with(response, header::CONTENT_TYPE, "text/plain; charset=utf-8");
+    with(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff")
 }
 
 fn with(mut response: Response<String>, name: HeaderName, value: &'static str) -> Response<String> {

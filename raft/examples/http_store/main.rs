@@ -12,12 +12,15 @@
 //! curl -X PUT --data me -H 'If-None-Match: *' localhost:8001/owner  # 412 if the key exists
 //! ```
 //!
+//! `/caf%c3%a9` and `/caf%C3%A9` are one key. Values are always served as plain text.
+//!
 //! A request with a parameter or condition that the store does not implement gets status 400. Nodes
 //! of release 0.1.1 cannot apply conditional writes: upgrade all nodes before a client sends one.
 
 mod changes;
 mod condition;
 mod handler;
+mod spelling;
 mod unread;
 
 use changes::Changes;
@@ -32,7 +35,14 @@ use net_quic::{ClusterDir, TypedClient};
 use raft::Raft;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap, convert::Infallible, env, error::Error, pin::pin, process, sync::Arc,
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    env,
+    error::Error,
+    io::Write as _,
+    pin::pin,
+    process,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::{
@@ -41,6 +51,7 @@ use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
 };
+use tracing_appender::non_blocking::NonBlocking;
 use unread::Sending;
 
 /// Maximum number of connections. Without a limit, clients could leave the node no file descriptor
@@ -66,6 +77,10 @@ struct Store {
     /// The number of commands applied.
     version: u64,
     entries: BTreeMap<String, Entry>,
+    /// The canonical and the stored spelling of each key where they differ. Derived from `entries`
+    /// when a query first needs it.
+    #[serde(skip)]
+    old_spellings: OnceLock<BTreeSet<(String, String)>>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -84,6 +99,9 @@ struct Reply {
     /// The command's condition was false, and nothing has changed.
     #[serde(default)]
     is_rejected: bool,
+    /// For a query: the spelling that commands must use. A leader of release 0.1.2 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
 }
 
 /// A node rejects a command with a field from a later version. Otherwise it would drop the field
@@ -124,6 +142,7 @@ impl Application for Store {
             reply.is_rejected = true;
             return reply;
         }
+        self.index(key, matches!(command, Command::Put { .. }));
         self.version += 1;
         let version = self.version;
         match command {
@@ -137,11 +156,13 @@ impl Application for Store {
     }
 
     fn read(&self, Get { key }: Get) -> Reply {
+        let key = self.resolve(key);
         let Entry { version, value } = self.entries.get(&key).cloned().unwrap_or_default();
         Reply {
             version,
             value,
             is_rejected: false,
+            key: Some(key),
         }
     }
 }
@@ -197,7 +218,7 @@ async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Chang
     }
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, run, node, http] = &words[..] else {
         return Err("usage: http_store DIR ADDRESS,ADDRESS,… run NODE HTTP-ADDRESS".into());
@@ -207,10 +228,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     }
     // Install the handler first, so that a signal during startup also stops the node in order.
     let mut terminate = signal(SignalKind::terminate())?;
-    // Log the node's events, such as leader changes. The node keeps running if its terminal is
-    // closed.
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-    log.with_ansi(false).log_internal_errors(false).init();
+    // Log the node's events, such as leader changes.
+    let log = tracing_subscriber::fmt().with_writer(stderr);
+    log.with_ansi(false).init();
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     let node = NodeId(node.parse()?);
@@ -236,8 +256,11 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
 #[tokio::main]
 async fn main() {
-    if let Err(error) = run().await {
-        eprintln!("{}", net_quic::explain(&*error));
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, flush) = tracing_appender::non_blocking(std::io::stderr());
+    if let Err(error) = run(stderr.clone()).await {
+        let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
+        drop(flush);
         // Returning would wait for the store, which may hang.
         process::exit(1);
     }

@@ -182,6 +182,7 @@ fn entity_tags_are_compared_as_rfc_9110_says() {
 /// A store of one node behind its HTTP server.
 struct Server {
     address: SocketAddr,
+    group: Group,
     _stop: watch::Sender<()>,
     _cluster: TestCluster<Raft, Typed<Store>>,
 }
@@ -197,9 +198,10 @@ impl Server {
         let changes = Changes::new(cluster.node(NodeId(1)).watch().clone(), stopping, waiters);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, connections, group, changes));
+        tokio::spawn(serve(listener, connections, group.clone(), changes));
         Self {
             address,
+            group,
             _stop: stop,
             _cluster: cluster,
         }
@@ -294,5 +296,53 @@ async fn waiting_requests_and_idle_connections_leave_room_for_a_write() {
     // If the write had waited for a slot of theirs, they would have timed out with the old value.
     for response in waiters.join_all().await {
         assert!(response.ends_with("\r\n\r\nnew"), "{response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
+    let server = Server::start(CONNECTIONS, WAITERS).await;
+    // As a node of release 0.1.2 writes them, before and after the index is built.
+    for key in ["%7eann", "100%", "x@y", "x%40y"] {
+        let put = Command::Put {
+            key: key.into(),
+            value: key.into(),
+            condition: Condition::default(),
+        };
+        server.group.call(&put).await.unwrap();
+        assert_eq!(status(&server.send("GET /missing", "", "").await), 404);
+    }
+    for (request, header, text, expected) in [
+        ("PUT /caf%c3%a9", "", "<html>", 204),
+        ("GET /caf%C3%A9", "", "<html>", 200),
+        ("GET /caf%25C3%25A9", "", "", 404),
+        ("GET /%61", "", "old", 200),
+        ("GET /100%25", "", "100%", 200),
+        ("GET /x@y", "", "x@y", 200),
+        ("GET /x%40y", "", "x%40y", 200),
+        ("GET /~ann", "", "%7eann", 200),
+        ("PUT /~ann", "if-none-match: *", "second", 412),
+        ("PUT /%7Eann", "if-match: \"2\"", "new", 204),
+        ("GET /%7eann", "", "new", 200),
+        ("DELETE /~ann", "", "", 204),
+        ("GET /%7eann", "", "", 404),
+        ("PUT /%7eann", "", "again", 204),
+        ("GET /~ann", "", "again", 200),
+        ("PUT /b/c", "", "nested", 204),
+        ("GET /b%2Fc", "", "", 404),
+    ] {
+        let is_read = request.starts_with("GET");
+        let response = server
+            .send(request, header, if is_read { "" } else { text })
+            .await;
+        assert_eq!(status(&response), expected, "{request}");
+        if is_read {
+            assert!(response.ends_with(&format!("\n{text}")), "{response}");
+            assert!(response.contains("content-type: text/plain"), "{response}");
+            assert!(
+                response.contains("x-content-type-options: nosniff"),
+                "{response}"
+            );
+        }
     }
 }
