@@ -1,41 +1,58 @@
 //! The checksum of a database: its schema and all rows. The files of equal replicas may differ, for
 //! example in their free pages, so their bytes cannot be compared.
 
-use crate::policy::APPLIED;
+use crate::{guard::Failure, policy::APPLIED, schema};
 use consensus_core::service::checksum::{ChecksumError, Digest};
 use rusqlite::{Connection, Statement, types::ValueRef};
 
-const HEADER: &str = "SELECT * FROM pragma_user_version, pragma_application_id";
 const SCHEMA: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY rowid";
-/// A virtual table has no root page. Its content is in ordinary tables.
-const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 \
-    ORDER BY rowid";
 
 /// Writes the database to `digest`, as the open read transaction of `frozen` sees it.
 pub fn write(frozen: &Connection, digest: &mut Digest<'_>) -> Result<(), ChecksumError> {
-    for sql in [HEADER, SCHEMA] {
-        write_rows(frozen.prepare(sql), digest)?;
-    }
-    for table in tables(frozen).map_err(ChecksumError::new)? {
+    write_rows(select_header(frozen), digest)?;
+    write_rows(frozen.prepare(SCHEMA), digest)?;
+    for table in schema::stored_tables(frozen).map_err(ChecksumError::new)? {
         digest.write(table.as_bytes())?;
-        // Row 0 holds the owner, which differs between replicas.
-        let filter = if table == APPLIED {
-            "WHERE entry > 0"
-        } else {
-            ""
-        };
-        // `NOT INDEXED` scans the table itself, in the order of its key.
-        let from = format!("\"{}\" NOT INDEXED {filter}", table.replace('"', "\"\""));
-        let statement = frozen.prepare(&format!("SELECT _rowid_, * FROM {from}"));
-        let without_rowid = |_| frozen.prepare(&format!("SELECT * FROM {from}"));
-        write_rows(statement.or_else(without_rowid), digest)?;
+        write_rows(select_rows(frozen, &table), digest)?;
     }
     Ok(())
 }
 
-fn tables(frozen: &Connection) -> rusqlite::Result<Vec<String>> {
-    let mut statement = frozen.prepare(TABLES)?;
-    statement.query_map([], |row| row.get(0))?.collect()
+fn select_header(frozen: &Connection) -> rusqlite::Result<Statement<'_>> {
+    let read = |name| frozen.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
+    frozen.prepare(&format!(
+        "SELECT {}, {}",
+        read("user_version")?,
+        read("application_id")?
+    ))
+}
+
+/// Selects only what is stored: a computed column could fail, or take any amount of memory.
+fn select_rows<'a>(frozen: &'a Connection, table: &str) -> rusqlite::Result<Statement<'a>> {
+    let quote = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+    let columns = schema::columns(frozen, table)?;
+    let stored = columns.iter().filter(|column| !column.is_computed);
+    let stored: Vec<_> = stored.map(|column| quote(&column.name)).collect();
+    // Row 0 holds the owner, which differs between replicas.
+    let filter = if table == APPLIED {
+        "WHERE entry > 0"
+    } else {
+        ""
+    };
+    // `NOT INDEXED` scans the table itself, in the order of its key.
+    let rest = format!(
+        "{} FROM {} NOT INDEXED {filter}",
+        stored.join(","),
+        quote(table)
+    );
+    let is_free = |name: &&str| !columns.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(is_free);
+    let with_rowid = frozen.prepare(&format!("SELECT {}, {rest}", rowid.unwrap_or("NULL")));
+    with_rowid.or_else(|error| match error.into() {
+        Failure::Local(error) => Err(error),
+        // The table has no rowid.
+        _ => frozen.prepare(&format!("SELECT {rest}")),
+    })
 }
 
 fn write_rows(

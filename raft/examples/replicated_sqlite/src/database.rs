@@ -14,6 +14,7 @@ use crate::{
     guard::{Budget, Failure, Guard, LENGTH_MAX},
     policy::{APPLIED, Mode},
     response,
+    schema::unbatched_tables,
     script::Script,
 };
 use bytes::Bytes;
@@ -29,37 +30,25 @@ use std::{
     mem,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::Instant,
 };
 
 /// How many log entries a response is kept for, for clients that retry after a crash.
 const RESPONSES: u64 = 1_000;
-/// Commands and other queries wait while a query runs.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Steps of SQLite's virtual machine that a command may take. Must be equal on all replicas.
 const COMMAND_STEPS: u64 = 100_000_000;
-/// Limits for the bytes of a value or a row, each with a divisor for the steps. A command that
+/// Limits for the bytes of a value or a row, each with a divisor for the steps. A text that
 /// exceeds a length runs again in the next tier. Steps alone would let an endless loop over a
 /// growing value, such as a path in a cyclic tree, copy bytes for hours.
 const TIERS: [(i32, u64); 4] = [
     (64 << 10, 1),
     (1 << 20, 200),
-    (16 << 20, 4_000),
-    (LENGTH_MAX, 50_000),
+    (4 << 20, 1_000),
+    (LENGTH_MAX, 4_000),
 ];
 
 const OUT_OF_ROWIDS: &str = "the last rowid of an AUTOINCREMENT table is used up: delete the \
     table's row in sqlite_sequence to continue after its largest rowid";
-
-/// The tables that a batched command may not touch. Virtual tables, and the tables behind them,
-/// keep state in the connection. Deferred foreign keys are checked only by a real commit.
-const UNBATCHED_TABLES: &str = "
-    WITH tables AS (SELECT * FROM sqlite_schema WHERE type = 'table'),
-         deferred AS (SELECT name FROM tables WHERE sql LIKE '%DEFERRED%')
-    SELECT lower(t.name) FROM tables AS v CROSS JOIN tables AS t
-        WHERE v.rootpage = 0 AND instr(lower(t.name) || '_', lower(v.name) || '_') = 1
-    UNION SELECT lower(name) FROM deferred
-    UNION SELECT lower(fk.[table]) FROM deferred, pragma_foreign_key_list(deferred.name) AS fk";
 
 /// A node's copy of the database.
 ///
@@ -205,7 +194,8 @@ impl Database {
             self.begin(&guard.connection).map_err(Failure::Local)?;
             match guard.run(script, Mode::Isolated, budget, Arc::default()) {
                 Ok(rows) => {
-                    let response = record(&guard.connection, index, Ok(rows))?;
+                    let response =
+                        record(&guard.connection, index, Ok(rows)).map_err(Failure::Local)?;
                     // Rejected if a deferred foreign key is violated.
                     self.commit(&guard.connection)?;
                     return Ok(response);
@@ -280,16 +270,21 @@ impl Database {
 
     fn query(&self, text: &[u8]) -> Result<String, Failure> {
         let script = Script::parse(text).map_err(Failure::Rejected)?;
-        let connection = &self.reader.connection;
-        connection.execute_batch("BEGIN")?;
-        let budget = Budget::Time(QUERY_TIMEOUT);
-        let rows = self
-            .reader
-            .run(&script, Mode::Query, budget, Arc::default());
-        if !connection.is_autocommit() {
-            connection.execute_batch("ROLLBACK")?;
+        let (connection, started) = (&self.reader.connection, Instant::now());
+        for (length, _) in TIERS {
+            connection.execute_batch("BEGIN")?;
+            let budget = Budget::Time { started, length };
+            let rows = self
+                .reader
+                .run(&script, Mode::Query, budget, Arc::default());
+            if !connection.is_autocommit() {
+                connection.execute_batch("ROLLBACK")?;
+            }
+            if !matches!(rows, Err(Failure::TooLong)) {
+                return rows;
+            }
         }
-        rows
+        Err(Failure::TooLong)
     }
 
     /// Replaces the database with `copy`. The copy gets this replica's owner first, and is
@@ -346,12 +341,6 @@ fn last_applied(connection: &Connection) -> rusqlite::Result<Index> {
     let sql = format!("SELECT coalesce(max(entry), 0) FROM {APPLIED}");
     let entry: i64 = connection.query_row(&sql, [], |row| row.get(0))?;
     Ok(Index(entry.cast_unsigned()))
-}
-
-fn unbatched_tables(connection: &Connection) -> rusqlite::Result<Arc<BTreeSet<String>>> {
-    let mut statement = connection.prepare(UNBATCHED_TABLES)?;
-    let names = statement.query_map([], |row| row.get(0))?;
-    names.collect::<Result<_, _>>().map(Arc::new)
 }
 
 fn is_full(failure: &Failure) -> bool {
@@ -453,5 +442,7 @@ impl StateMachine for Database {
 
 #[cfg(test)]
 mod agreement;
+#[cfg(test)]
+mod containment;
 #[cfg(test)]
 mod tests;

@@ -1,43 +1,68 @@
-//! The allow list for SQL functions in commands.
+//! The allow list for SQL functions in commands, and limits for those of all texts.
 //!
 //! Every other function is replaced by one that fails. An authorizer would not do, because SQLite
 //! does not ask it about the functions in a column's default value.
 
-use crate::script::is_one_of;
+use crate::{
+    builtin::{Output, error, evaluate, with_error_code},
+    json_group,
+    script::is_one_of,
+};
 use rusqlite::{
     Connection, Error, ffi,
     functions::{Context, FunctionFlags},
-    params_from_iter,
-    types::{ToSqlOutput, Value, ValueRef},
+    types::{Value, ValueRef},
 };
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, atomic::AtomicI32};
 
 /// Functions whose value depends only on their arguments and on the database, as do the JSON
 /// functions. `changes` and `last_insert_rowid` qualify because each command starts them at zero.
 const DETERMINISTIC: &str = "-> ->> abs avg bm25 ceil ceiling changes char coalesce concat \
-    concat_ws count cume_dist dense_rank first_value floor glob group_concat hex highlight if \
+    concat_ws count cume_dist dense_rank first_value floor format glob group_concat hex highlight if \
     ifnull iif instr lag last_insert_rowid last_value lead length like likelihood likely lower \
     ltrim match matchinfo max min nth_value ntile nullif octet_length offsets optimize \
-    percent_rank quote rank replace round row_number rtrim sign snippet soundex sqrt string_agg \
+    percent_rank printf quote rank replace round row_number rtrim sign snippet soundex sqrt string_agg \
     substr substring subtype sum total trim trunc typeof unhex unicode unistr unistr_quote \
     unlikely upper zeroblob";
 /// Deterministic unless an argument asks for the clock or the time zone.
 const DATE_AND_TIME: &str = "date datetime julianday strftime time timediff unixepoch";
-/// These return NULL for a result above the length limit. Wrapped, they fail like the others, and
-/// the command runs again with a higher limit.
-const FORMATTING: &str = "format printf";
+
+/// Replaces the functions that do not fail at the length limit. `length` follows that limit.
+pub fn limit(connection: &Connection, length: &Arc<AtomicI32>) -> rusqlite::Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
+    for name in ["format", "printf"] {
+        connection
+            .create_scalar_function(name, -1, flags, |call| with_error_code(|| printf(call)))?;
+    }
+    json_group::register(connection, length)
+}
+
+/// SQLite's own version returns NULL for a result above the limit. This one fails like other
+/// functions, so that the text runs again with a higher limit.
+fn printf(call: &Context<'_>) -> rusqlite::Result<Output> {
+    let (null, output) = (
+        Output::Other(Value::Null),
+        call_builtin("printf", "", call)?,
+    );
+    let has_format = !call.is_empty() && call.get_raw(0) != ValueRef::Null;
+    // An empty result can be NULL too, but not after a prefix.
+    if output == null && has_format && call_builtin("printf", "'x' || ", call)? == null {
+        return Err(error(ffi::SQLITE_TOOBIG));
+    }
+    Ok(output)
+}
 
 /// Restricts the functions of a connection that runs commands.
 pub fn restrict(connection: &Connection) -> rusqlite::Result<()> {
     for (name, arguments) in restricted()? {
         let flags = FunctionFlags::SQLITE_UTF8;
-        if is_one_of(name, DATE_AND_TIME) || is_one_of(name, FORMATTING) {
+        if is_one_of(name, DATE_AND_TIME) {
             let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
             connection.create_scalar_function(name.as_str(), *arguments, flags, move |call| {
-                match is_one_of(name, DATE_AND_TIME) && reads_clock(name, call) {
+                with_error_code(|| match reads_clock(name, call) {
                     true => Err(rejected(&format!("{name}() of the current or local time"))),
-                    false => call_builtin(name, call),
-                }
+                    false => call_builtin(name, "", call),
+                })
             })?;
         } else {
             connection.create_scalar_function(name.as_str(), *arguments, flags, move |_| {
@@ -86,18 +111,9 @@ fn reads_clock(name: &str, call: &Context<'_>) -> bool {
             .any(|time| is(time, "now subsec subsecond"))
 }
 
-/// A replaced function is no longer reachable on its connection, so another connection computes it.
-fn call_builtin(name: &str, call: &Context<'_>) -> rusqlite::Result<Value> {
-    thread_local! {
-        static BUILTINS: Connection = Connection::open_in_memory().expect("out of memory");
-    }
-    let sql = format!("SELECT {name}({})", vec!["?"; call.len()].join(","));
-    let arguments = (0..call.len()).map(|each| ToSqlOutput::Borrowed(call.get_raw(each)));
-    BUILTINS.with(|builtins| {
-        let mut statement = builtins.prepare_cached(&sql)?;
-        statement.query_row(params_from_iter(arguments), |row| match row.get_ref(0)? {
-            ValueRef::Text(text) => Ok(Value::Text(str::from_utf8(text)?.into())),
-            other => Ok(other.into()),
-        })
-    })
+/// `prefix` is SQL that precedes the first argument.
+fn call_builtin(name: &str, prefix: &str, call: &Context<'_>) -> rusqlite::Result<Output> {
+    let expression = format!("{name}({prefix}{})", vec!["?"; call.len()].join(","));
+    let arguments: Vec<_> = (0..call.len()).map(|each| call.get_raw(each)).collect();
+    evaluate(&expression, &arguments)
 }

@@ -1,9 +1,10 @@
 //! A connection that runs clients' SQL under the allow list and within limits.
 
 use crate::{
-    functions,
+    functions, memory,
     policy::{self, Mode},
     response::{self, ROWS_MAX},
+    schema,
     script::{Kind, Script, Statement, rejection},
 };
 use fallible_iterator::FallibleIterator as _;
@@ -17,22 +18,28 @@ use rusqlite::{
 use std::{
     collections::BTreeSet,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicI32, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
-/// SQLite's own limit for the bytes of a value or a row.
-pub const LENGTH_MAX: i32 = 1_000_000_000;
+/// The most bytes of a value or a row in a client's SQL.
+pub const LENGTH_MAX: i32 = 16 << 20;
+/// SQLite's own limit, which applies to the replica's own SQL.
+const UNLIMITED: i32 = 1_000_000_000;
+/// Commands and other queries wait while a query runs.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Steps of SQLite's virtual machine between two checks of the budget.
 const STEPS_PER_CHECK: u16 = 100;
 
-/// How much work a text may do.
+/// How much work a text may do. `length` limits the bytes of a value or a row.
 #[derive(Clone, Copy)]
 pub enum Budget {
     /// For a query, which runs on one replica.
-    Time(Duration),
-    /// For a command, which must stop at the same point on all replicas. A step can copy a whole
-    /// value, so the bytes of a value or a row are limited to `length`.
+    Time { started: Instant, length: i32 },
+    /// For a command, which must stop at the same point on all replicas.
     Steps { steps: u64, length: i32 },
 }
 
@@ -80,6 +87,8 @@ pub struct Guard {
     /// Unrestricted except during [`Guard::run`].
     pub connection: Connection,
     watch: Arc<Watch>,
+    /// The length limit in force.
+    length: Arc<AtomicI32>,
 }
 
 /// Shared with SQLite's callbacks. Empty while no client's SQL runs.
@@ -101,7 +110,6 @@ struct Run {
     mode: Mode,
     budget: Budget,
     unbatched_tables: Arc<BTreeSet<String>>,
-    started: Instant,
     steps: u64,
     /// The first word of the current statement.
     keyword: String,
@@ -138,8 +146,8 @@ impl Run {
     fn on_progress(&mut self) -> bool {
         self.steps += u64::from(STEPS_PER_CHECK);
         let reason = match self.budget {
-            Budget::Time(limit) if self.started.elapsed() > limit => {
-                format!("the query took longer than {limit:?}: ask for less at a time")
+            Budget::Time { started, .. } if started.elapsed() > QUERY_TIMEOUT => {
+                format!("the query took longer than {QUERY_TIMEOUT:?}: ask for less at a time")
             }
             Budget::Steps { steps, length } if self.steps > steps => format!(
                 "the command took more than {steps} steps, the limit for values of up to {length} \
@@ -191,8 +199,14 @@ impl Guard {
         connection.update_hook(Some(move |action, _: &str, _: &str, rowid| {
             shared.with(|run| run.on_write(action, rowid));
         }));
-        let guard = Self { connection, watch };
-        guard.configure(false, LENGTH_MAX)?;
+        let length = Arc::default();
+        functions::limit(&connection, &length)?;
+        let guard = Self {
+            connection,
+            watch,
+            length,
+        };
+        guard.configure(false, UNLIMITED)?;
         Ok(guard)
     }
 
@@ -202,6 +216,7 @@ impl Guard {
         let connection = &self.connection;
         connection.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, is_client)?;
         connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, is_client)?;
+        self.length.store(length, Relaxed);
         connection.set_limit(SQLITE_LIMIT_LENGTH, length).map(drop)
     }
 
@@ -214,16 +229,12 @@ impl Guard {
         budget: Budget,
         unbatched_tables: Arc<BTreeSet<String>>,
     ) -> Result<String, Failure> {
-        let length = match budget {
-            Budget::Time(_) => LENGTH_MAX,
-            Budget::Steps { length, .. } => length,
-        };
+        let (Budget::Time { length, .. } | Budget::Steps { length, .. }) = budget;
         self.configure(true, length).map_err(Failure::Local)?;
         *self.watch.lock() = Some(Run {
             mode,
             budget,
             unbatched_tables,
-            started: Instant::now(),
             steps: 0,
             keyword: String::new(),
             created_table: None,
@@ -245,7 +256,7 @@ impl Guard {
             outcome = self.explain("COMMIT", flushed.map_err(Failure::from));
         }
         *self.watch.lock() = None;
-        self.configure(false, LENGTH_MAX).map_err(Failure::Local)?;
+        self.configure(false, UNLIMITED).map_err(Failure::Local)?;
         outcome.map(|()| rows)
     }
 
@@ -273,6 +284,10 @@ impl Guard {
             }
             Kind::VirtualTable { name, definition } => self.declare(name, definition)?,
             Kind::Read | Kind::Write => {
+                // A pragma may take effect when it is compiled.
+                if !["EXPLAIN", "PRAGMA"].contains(&statement.keyword.as_str()) {
+                    memory::check(connection, statement.sql, self.length.load(Relaxed))?;
+                }
                 let mut batch = Batch::new(connection, statement.sql);
                 while let Some(mut prepared) = batch.next()? {
                     let mut result = prepared.query([])?;
@@ -310,8 +325,12 @@ impl Guard {
         let Some(table) = self.watch.with(table).flatten() else {
             return Ok(());
         };
-        let sql = "SELECT 1 FROM pragma_table_info(?1) WHERE name GLOB '*:[0-9][0-9][0-9]*'";
-        if self.unwatched(|connection| connection.prepare(sql)?.exists([table]))? {
+        let is_random = |part: &[u8]| part[0] == b':' && part[1..].iter().all(u8::is_ascii_digit);
+        let columns = self.unwatched(|connection| schema::columns(connection, &table))?;
+        if columns
+            .iter()
+            .any(|column| column.name.as_bytes().windows(4).any(is_random))
+        {
             let reason = "SQLite would give duplicate columns random names: name them with AS";
             return Err(Failure::Rejected(reason.into()));
         }

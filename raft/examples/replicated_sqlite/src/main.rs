@@ -21,6 +21,7 @@
 //! | | query | command |
 //! |---|---|---|
 //! | limit | one second | 100 million SQLite steps; far fewer with rows above 64 KiB |
+//! | memory | 16 MiB per value or row, 256 MiB for all values of a statement | the same |
 //! | `random()`, the current time, `EXPLAIN` | allowed | rejected: send the value itself |
 //! | temporary objects, `ATTACH`, `VACUUM`, most settings | rejected | rejected |
 //!
@@ -30,19 +31,24 @@
 //! larger dump in parts, without its `BEGIN` and `COMMIT` and each with its `PRAGMA` lines.
 //!
 //! Texts run one after another, so a slow text delays all others until it reaches its limit. The
-//! limits stop mistakes, not attacks: a client can still fill the disks, or write SQL whose single
-//! steps take very long.
+//! limits stop mistakes, not attacks: a client can still fill the disks, or craft SQL that takes
+//! very much time or memory within one step or while it is compiled. A node that runs out of disk
+//! space or memory stops, and applies the command again at its next start.
 //!
 //! All nodes need the same version of this program and of SQLite, built in the same way: keep the
 //! feature `bundled`. Before an upgrade, stop the clients and let all nodes catch up.
 
 mod backup;
+mod builtin;
 mod checksum;
 mod database;
 mod functions;
 mod guard;
+mod json_group;
+mod memory;
 mod policy;
 mod response;
+mod schema;
 mod script;
 
 use consensus_core::NodeId;
@@ -62,6 +68,7 @@ use std::{
     process::ExitCode,
     time::Duration,
 };
+use tracing_appender::non_blocking::NonBlocking;
 
 const USAGE: &str = "usage: replicated_sqlite DIR ADDRESS,ADDRESS,… COMMAND
   run NODE [BYTES]   a node in the foreground, which truncates its log after BYTES of commands
@@ -76,14 +83,16 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
@@ -96,7 +105,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     match command {
         ["run", node, bytes @ ..] => {
-            log_to_stderr();
+            log_to(stderr);
             let node = NodeId(node.parse()?);
             let cluster = match bytes {
                 [bytes] => cluster.with_snapshot_every(bytes.parse()?),
@@ -106,7 +115,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
             serve(cluster.start(node, database).await?).await
         }
         ["join", node, address] => {
-            log_to_stderr();
+            log_to(stderr);
             let (node, address) = (NodeId(node.parse()?), address.parse()?);
             let database = Database::open(&database_of(&cluster.data(node)))?;
             serve(cluster.join(node, address, database, LONG_TIMEOUT).await?).await
@@ -138,10 +147,9 @@ fn database_of(data: &Path) -> PathBuf {
     data.with_extension("sqlite")
 }
 
-/// The node keeps running when its terminal is closed.
-fn log_to_stderr() {
-    let log = tracing_subscriber::fmt().with_writer(io::stderr);
-    log.with_ansi(false).log_internal_errors(false).init();
+fn log_to(stderr: NonBlocking) {
+    let log = tracing_subscriber::fmt().with_writer(stderr);
+    log.with_ansi(false).init();
 }
 
 async fn serve(mut node: ReplicaNode<Raft>) -> Result<(), Box<dyn Error>> {

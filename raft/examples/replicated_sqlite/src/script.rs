@@ -91,7 +91,11 @@ pub fn rejection(sql: &str, reason: &str) -> String {
     const SHOWN: usize = 60;
     let start: String = sql.chars().take(SHOWN).collect();
     let ellipsis = if start.len() < sql.len() { "…" } else { "" };
-    format!("{reason} (in `{}{ellipsis}`)", start.replace('\n', " "))
+    // RAISE can compute a reason of any length, and every replica stores it.
+    format!(
+        "{reason:.1000} (in `{}{ellipsis}`)",
+        start.replace('\n', " ")
+    )
 }
 
 fn classify(keyword: &str, tokens: &[&str]) -> Result<Kind, &'static str> {

@@ -1,17 +1,21 @@
 //! Property test: two replicas apply the same generated SQL in different batches. One restarts,
 //! crashes inside batches and restores snapshots at random; the other never does. They agree on
-//! every response and on the final contents.
+//! every response and on the final contents. If the first is also short of memory, it may stop, but
+//! never responds differently.
 #![allow(clippy::unwrap_used)]
 
 use super::{
+    containment::with_heap_limit,
     tests::{Directory, checksum_of},
     *,
 };
-use rusqlite::types::Value;
+use rusqlite::types::{Null, Value};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const COMMANDS: usize = 200;
 /// Low, so that generated loops end on both sides of the limit.
 const STEPS: u64 = 20_000;
+const HEAP_LIMIT: usize = 8 << 20;
 
 /// In a template, `$t` is a table, `$n` a small number, `$v` a value and `$c` a conflict clause.
 const SCHEMA: &[&str] = &[
@@ -75,6 +79,9 @@ const VALUES: &[&str] = &[
     "last_insert_rowid()",
     "date('2000-01-0$n', '+$n days')",
     "length(hex(zeroblob($n0000)))",
+    "length(printf('%*d', $n0000, 1))",
+    "length(date(zeroblob($n0000)))",
+    "(SELECT length(json_group_object(k, v)) FROM $t)",
     "(SELECT count(*) FROM $t)",
 ];
 const LOCAL_VALUES: &[&str] = &[
@@ -158,7 +165,25 @@ fn contents(database: &Database) -> Vec<Vec<Value>> {
     contents
 }
 
-fn check(seed: u64) {
+/// Runs `work` with at most about 1 MiB of SQLite's heap free. Returns `None` if the node stops.
+fn with_little_memory<T>(random: &mut Random, work: impl FnOnce() -> T) -> Option<T> {
+    const BLOCK: [u8; 2048] = [0; 2048];
+    let (connection, blocks) = (
+        Connection::open_in_memory().unwrap(),
+        HEAP_LIMIT / BLOCK.len(),
+    );
+    // SQLite copies each parameter to its heap.
+    let mut ballast = connection.prepare(&format!("SELECT ?{blocks}")).unwrap();
+    let full = (1..=blocks).find(|block| ballast.raw_bind_parameter(*block, BLOCK).is_err());
+    assert!(full.is_some(), "the heap has no limit");
+    let most = 16 << random.below(6);
+    for block in 1..=random.below(most) {
+        ballast.raw_bind_parameter(block, Null).unwrap();
+    }
+    catch_unwind(AssertUnwindSafe(work)).ok()
+}
+
+fn check(seed: u64, is_short_of_memory: bool) {
     let mut random = Random(seed);
     let mut log: Vec<_> = SCHEMA.iter().map(|sql| random.expand(sql)).collect();
     log.resize_with(COMMANDS, || random.command());
@@ -185,9 +210,21 @@ fn check(seed: u64) {
         "seed {seed}: only {accepted} commands succeed"
     );
 
+    let (mut stopped, mut survived) = (0, 0);
     while let Some(command) = log.get(restarting.applied().0 as usize) {
         let expected = &expected[restarting.applied().0 as usize];
-        assert_eq!(&apply(&mut restarting), expected, "seed {seed}: {command}");
+        let response = match is_short_of_memory && random.below(4) > 0 {
+            true => with_little_memory(&mut random, || apply(&mut restarting))
+                .inspect(|_| survived += 1),
+            false => Some(apply(&mut restarting)),
+        };
+        let Some(response) = response else {
+            stopped += 1;
+            drop(restarting);
+            restarting = open(&directories[1]);
+            continue;
+        };
+        assert_eq!(&response, expected, "seed {seed}: {command}");
         if random.below(2) == 0 {
             restarting.end_batch();
             if random.below(30) == 0 {
@@ -200,6 +237,11 @@ fn check(seed: u64) {
             restarting = open(&directories[1]);
         }
     }
+    assert_eq!(
+        stopped > 10 && survived > 10,
+        is_short_of_memory,
+        "seed {seed}: {stopped}, {survived}"
+    );
     assert_eq!(contents(&restarting), contents(&steady), "seed {seed}");
     steady.end_batch();
     restarting.end_batch();
@@ -211,8 +253,16 @@ fn check(seed: u64) {
 }
 
 /// `SEEDS=1000 cargo test agree` runs more seeds.
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SEEDS").map_or(8, |seeds| seeds.parse().unwrap())
+}
+
 #[test]
 fn a_replica_that_restarts_agrees_with_one_that_does_not() {
-    let seeds = std::env::var("SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
-    (0..seeds).for_each(check);
+    seeds().for_each(|seed| check(seed, false));
+}
+
+#[test]
+fn a_replica_that_is_short_of_memory_agrees_or_stops() {
+    with_heap_limit(HEAP_LIMIT, || seeds().for_each(|seed| check(seed, true)));
 }

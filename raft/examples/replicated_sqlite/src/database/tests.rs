@@ -48,12 +48,12 @@ fn send(database: &mut Database, text: &str) -> Result<String, String> {
 }
 
 #[track_caller]
-fn accept(database: &mut Database, text: &str, expected: &str) {
+pub fn accept(database: &mut Database, text: &str, expected: &str) {
     assert_eq!(send(database, text), Ok(expected.into()), "{text}");
 }
 
 #[track_caller]
-fn reject(database: &mut Database, text: &str, expected: &str) {
+pub fn reject(database: &mut Database, text: &str, expected: &str) {
     let reason = send(database, text).expect_err(text);
     assert!(reason.contains(expected), "{text}: {reason}");
 }
