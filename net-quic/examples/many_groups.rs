@@ -14,8 +14,9 @@ use net_quic::{
     node::{ReplicaNode, ReplicaSettings, StartError},
 };
 use raft::Raft;
-use std::{env, error::Error, iter, process::ExitCode, time::Duration};
+use std::{env, error::Error, io::Write as _, iter, process::ExitCode, time::Duration};
 use tokio::task::JoinSet;
+use tracing_appender::non_blocking::NonBlocking;
 
 #[derive(Default)]
 struct Counter(u64);
@@ -41,10 +42,12 @@ impl StateMachine for Counter {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
@@ -58,7 +61,7 @@ async fn until_ended(started: Result<ReplicaNode<Raft>, StartError>) -> String {
 
 const USAGE: &str = "usage: many_groups DIR ADDRESS,ADDRESS,ADDRESS run NODE | add GROUP";
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, verb, number] = &words[..] else {
         return Err(USAGE.into());
@@ -69,12 +72,10 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
-        // Log only warnings, or every group would announce its leader. The node keeps running if
-        // its terminal is closed.
-        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+        // Log only warnings, or every group would announce its leader.
+        let log = tracing_subscriber::fmt().with_writer(stderr);
         log.with_max_level(tracing::Level::WARN)
             .with_ansi(false)
-            .log_internal_errors(false)
             .init();
         let settings = cluster.host_settings(NodeId(number.parse()?))?;
         let (host, limits) = (cluster.start_host(settings).await?, cluster.log_limits());
@@ -88,7 +89,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
                 .await;
             groups.spawn(async move {
                 let why = until_ended(started).await;
-                eprintln!("group {group} has ended: {why}");
+                tracing::error!("group {group} has ended: {why}");
             });
         }
         groups.join_all().await;

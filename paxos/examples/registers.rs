@@ -14,21 +14,24 @@ use consensus_core::{
 };
 use net_quic::{ClusterDir, node};
 use paxos::Paxos;
-use std::{env, error::Error, process::ExitCode, time::Duration};
+use std::{env, error::Error, io::Write as _, process::ExitCode, time::Duration};
+use tracing_appender::non_blocking::NonBlocking;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
 const USAGE: &str =
     "usage: registers DIR ADDRESS,ADDRESS,ADDRESS run NODE | get KEY | set KEY VERSION VALUE";
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
@@ -48,9 +51,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     let Some(operation) = operation else {
-        // Log the node's messages, such as lost peers. Keep running if the terminal is closed.
-        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-        log.with_ansi(false).log_internal_errors(false).init();
+        // Log the node's messages, such as lost peers.
+        let log = tracing_subscriber::fmt().with_writer(stderr);
+        log.with_ansi(false).init();
         let settings = cluster.settings::<Paxos>(NodeId(command[1].parse()?))?;
         let mut node = node::start(settings).await?;
         cluster.keep_renewed(&node);

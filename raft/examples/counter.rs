@@ -10,7 +10,8 @@ use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine};
 use net_quic::ClusterDir;
 use raft::Raft;
-use std::{env, error::Error, iter, process::ExitCode, time::Duration};
+use std::{env, error::Error, io::Write as _, iter, process::ExitCode, time::Duration};
+use tracing_appender::non_blocking::NonBlocking;
 
 #[derive(Default)]
 struct Counter(u64);
@@ -44,16 +45,18 @@ impl StateMachine for Counter {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
 const USAGE: &str = "usage: counter DIR ADDRESS,ADDRESS,ADDRESS run NODE | add NUMBER";
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, verb, number] = &words[..] else {
         return Err(USAGE.into());
@@ -64,10 +67,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
-        // Log the node's events, such as leader changes. The node keeps running if its terminal is
-        // closed.
-        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-        log.with_ansi(false).log_internal_errors(false).init();
+        // Log the node's events, such as leader changes.
+        let log = tracing_subscriber::fmt().with_writer(stderr);
+        log.with_ansi(false).init();
         let (node, state) = (NodeId(number.parse()?), Counter::default());
         let mut node = site.start::<Raft, _>(node, state).await?;
         return Ok(node.wait().await?);

@@ -47,6 +47,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 use tokio::{process, sync::Mutex, time::sleep};
+use tracing_appender::non_blocking::NonBlocking;
 
 /// The pause before a failed job or call is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -117,14 +118,13 @@ where
     // again. `Finish` is idempotent, and also reaches a new leader.
     while let Err(error) = finish(&Command::Finish(number)).await {
         let why = net_quic::explain(&error);
-        let _ = writeln!(
-            io::stderr(),
-            "job {number} succeeded; retrying to record that: {why}"
-        );
+        tracing::warn!("job {number} succeeded; retrying to record that: {why}");
         sleep(RETRY).await;
     }
-    // `println!` would panic if the terminal is closed, and crash the node.
-    let _ = writeln!(io::stdout(), "job {number} is done");
+    // `println!` would panic if the terminal is closed, and block a thread of the node if the
+    // output is not read.
+    let print = move || writeln!(io::stdout(), "job {number} is done");
+    let _ = tokio::task::spawn_blocking(print).await;
     Ok(())
 }
 
@@ -140,7 +140,7 @@ impl Worker {
     async fn lead(&self, epoch: Epoch) {
         loop {
             if let Err(error) = self.run_next(epoch).await {
-                let _ = writeln!(io::stderr(), "{}", net_quic::explain(&*error));
+                tracing::warn!("{}", net_quic::explain(&*error));
                 sleep(RETRY).await;
             }
         }
@@ -168,7 +168,7 @@ impl Worker {
 const USAGE: &str =
     "usage: job_queue DIR ADDRESS,… run NODE | add JOB | drop NUMBER | list COUNT | raise";
 
-async fn run() -> Result<(), Failure> {
+async fn run(stderr: NonBlocking) -> Result<(), Failure> {
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
@@ -182,9 +182,9 @@ async fn run() -> Result<(), Failure> {
     let queue = cluster.client()?.typed::<Queue>(Duration::from_secs(10));
     let jobs = match command {
         ["run", node] => {
-            // Log leader changes and errors. The node keeps running if its terminal is closed.
-            let log = tracing_subscriber::fmt().with_writer(io::stderr);
-            log.with_ansi(false).log_internal_errors(false).init();
+            // Log leader changes and errors.
+            let log = tracing_subscriber::fmt().with_writer(stderr);
+            log.with_ansi(false).init();
             let (node, state) = (NodeId(node.parse()?), Typed(Queue::default()));
             let mut node = cluster.start::<Raft, _>(node, state).await?;
             let worker = Worker {
@@ -215,10 +215,12 @@ async fn run() -> Result<(), Failure> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 

@@ -24,7 +24,8 @@ use consensus_core::{
 };
 use net_quic::{ClusterDir, Session, node};
 use raft::Raft;
-use std::{env, error::Error, process::ExitCode, time::Duration};
+use std::{env, error::Error, io::Write as _, process::ExitCode, time::Duration};
+use tracing_appender::non_blocking::NonBlocking;
 use twophase::TwoPhase;
 
 /// Raft replicates each shard, and two-phase commit coordinates transactions across shards.
@@ -40,14 +41,16 @@ const USAGE: &str = "usage: sharded_store DIR ADDRESS,ADDRESS,ADDRESS COMMAND
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, command, words @ ..] = &words[..] else {
         return Err(USAGE.into());
@@ -55,9 +58,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if let ("run", [node]) = (&**command, words) {
-        // Log the node's messages, such as leader changes. Keep running if the terminal is closed.
-        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-        log.with_ansi(false).log_internal_errors(false).init();
+        // Log the node's messages, such as leader changes.
+        let log = tracing_subscriber::fmt().with_writer(stderr);
+        log.with_ansi(false).init();
         let settings = cluster.settings::<Machine>(NodeId(node.parse()?))?;
         let mut node = node::start(settings).await?;
         cluster.keep_renewed(&node);

@@ -30,10 +30,12 @@ use service::Service;
 use std::{
     env,
     io::Read as _,
+    io::Write as _,
     process::ExitCode,
     time::{Duration, UNIX_EPOCH},
 };
 use tokio::{sync::oneshot, time::sleep};
+use tracing_appender::non_blocking::NonBlocking;
 
 const USAGE: &str = "usage: lock_service DIR ADDRESS,… COMMAND
   run NODE                a node in the foreground
@@ -57,14 +59,16 @@ const TICK: Duration = Duration::from_millis(100);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = command().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = command(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
-async fn command() -> Anything<()> {
+async fn command(stderr: NonBlocking) -> Anything<()> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
         return Err(USAGE.into());
@@ -74,7 +78,7 @@ async fn command() -> Anything<()> {
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
-        return run(&site, NodeId(node.parse()?)).await;
+        return run(&site, NodeId(node.parse()?), stderr).await;
     }
     let operation = match command[..] {
         ["hold", name, seconds] => return hold(&site, name, lease(seconds)?).await,
@@ -124,11 +128,10 @@ async fn command() -> Anything<()> {
     }
 }
 
-async fn run(site: &ClusterDir, node: NodeId) -> Anything<()> {
-    // Log the node's events, such as leader changes. The node keeps running if its terminal is
-    // closed.
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-    log.with_ansi(false).log_internal_errors(false).init();
+async fn run(site: &ClusterDir, node: NodeId, stderr: NonBlocking) -> Anything<()> {
+    // Log the node's events, such as leader changes.
+    let log = tracing_subscriber::fmt().with_writer(stderr);
+    log.with_ansi(false).init();
     let mut node = site
         .start::<MultiPaxos, _>(node, Service::default())
         .await?;

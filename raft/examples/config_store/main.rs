@@ -21,9 +21,10 @@ mod store;
 use consensus_core::{NodeId, Wire};
 use net_quic::{ClusterDir, Session};
 use raft::Raft;
-use std::{env, error::Error, process::ExitCode, time::Duration};
+use std::{env, error::Error, io::Write as _, process::ExitCode, time::Duration};
 use store::{Operation, Outcome, Store, encode};
 use tokio::time::sleep;
+use tracing_appender::non_blocking::NonBlocking;
 
 const USAGE: &str = "usage: config_store DIR ADDRESS,… COMMAND
   run NODE                     a node in the foreground
@@ -47,14 +48,16 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("{}", net_quic::explain(&*error));
+    let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
         return Err(USAGE.into());
@@ -64,10 +67,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let site = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
-        // Log the node's events, such as leader changes. The node keeps running if its terminal is
-        // closed.
-        let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-        log.with_ansi(false).log_internal_errors(false).init();
+        // Log the node's events, such as leader changes.
+        let log = tracing_subscriber::fmt().with_writer(stderr);
+        log.with_ansi(false).init();
         let store = Store::default();
         let mut node = site.start::<Raft, _>(NodeId(node.parse()?), store).await?;
         node.keep_time(TICK, |tick| encode(&Operation::Tick { tick }))?;

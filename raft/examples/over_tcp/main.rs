@@ -33,9 +33,11 @@ use std::{
     env,
     error::Error,
     hash::{BuildHasher as _, RandomState},
+    io::Write as _,
     net::SocketAddr,
     process::ExitCode,
 };
+use tracing_appender::non_blocking::NonBlocking;
 
 type Failure = Box<dyn Error + Send + Sync>;
 type Addresses = BTreeMap<NodeId, SocketAddr>;
@@ -74,7 +76,7 @@ fn random() -> u128 {
 const USAGE: &str = "usage: over_tcp DIR ADDRESS,… init | run NODE | put KEY VALUE | get KEY \
                      | peek NODE KEY | status NODE";
 
-async fn run() -> Result<(), Failure> {
+async fn run(stderr: NonBlocking) -> Result<(), Failure> {
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
@@ -89,7 +91,11 @@ async fn run() -> Result<(), Failure> {
     };
     let output = match *command {
         ["init"] => return node::init(dir.as_ref(), &addresses),
-        ["run", id] => return node::run(dir.as_ref(), member(id)?, addresses.clone()).await,
+        ["run", id] => {
+            let log = tracing_subscriber::fmt().with_writer(stderr);
+            log.with_ansi(false).init();
+            return node::run(dir.as_ref(), member(id)?, addresses.clone()).await;
+        }
         ["put", key, value] => {
             let (key, value) = (key.to_owned(), value.to_owned());
             let command = typed::command::<Store>(&Put { key, value })?;
@@ -112,13 +118,13 @@ async fn run() -> Result<(), Failure> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Err(error) = run().await else {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
-    eprint!("{error}");
-    for cause in std::iter::successors(error.source(), |cause| (*cause).source()) {
-        eprint!(": {cause}");
-    }
-    eprintln!();
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    let message = causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"));
+    let _ = writeln!(stderr, "{message}");
     ExitCode::FAILURE
 }

@@ -152,7 +152,7 @@ impl Server {
             Request::Messages { cluster, from } | Request::Snapshot { cluster, from, .. }
                 if cluster != self.cluster =>
             {
-                eprintln!("rejected node {from} of another cluster; check the addresses");
+                tracing::warn!("rejected node {from} of another cluster; check the addresses");
                 return Ok(());
             }
             Request::Messages { from, .. } => {
@@ -160,7 +160,8 @@ impl Server {
             }
             Request::Snapshot { from, manifest, .. } => {
                 let received = self.transfers.receive(connection, from, manifest).await;
-                return received.inspect_err(|error| eprintln!("snapshot not received: {error}"));
+                return received
+                    .inspect_err(|error| tracing::warn!("snapshot not received: {error}"));
             }
             Request::Call {
                 client,

@@ -60,7 +60,7 @@ impl SnapshotKeeper for Keeper {
             transfers.reports.tell(match kept {
                 Ok(manifest) => SnapshotReport::Kept(manifest),
                 Err(error) => {
-                    eprintln!("cannot store a snapshot: {error}");
+                    tracing::warn!("cannot store a snapshot: {error}");
                     SnapshotReport::NotKept(id)
                 }
             });
@@ -75,7 +75,7 @@ impl SnapshotKeeper for Keeper {
                 return;
             }
             if let Err(error) = transfers.send(peer, manifest).await {
-                eprintln!("cannot send a snapshot to node {peer}: {error}");
+                tracing::warn!("cannot send a snapshot to node {peer}: {error}");
             }
             // Report `Failed` even after a success, because the peer may have crashed or ignored the
             // snapshot. Raft disregards the report if the peer has acknowledged it by then.
@@ -95,7 +95,7 @@ impl SnapshotKeeper for Keeper {
         let transfers = Arc::clone(&self.0);
         self.0.runtime.spawn_blocking(move || {
             if let Err(error) = transfers.store.retire_before(id) {
-                eprintln!("cannot delete an old snapshot: {error}");
+                tracing::warn!("cannot delete an old snapshot: {error}");
             }
         });
     }

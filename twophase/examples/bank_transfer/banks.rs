@@ -70,7 +70,7 @@ impl postgres::Perform for Bank {
 async fn wait(said: &mut String, why: &(dyn Error + 'static)) {
     let why = net_quic::explain(why);
     if *said != why {
-        eprintln!("waiting for the database: {why}");
+        tracing::warn!("waiting for the database: {why}");
         *said = why;
     }
     sleep(Duration::from_millis(200)).await;
@@ -83,7 +83,7 @@ fn report(trouble: impl Fn() -> Vec<String> + Send + 'static) {
         loop {
             let trouble = trouble();
             for line in trouble.iter().filter(|line| !said.contains(*line)) {
-                eprintln!("{line}");
+                tracing::warn!("{line}");
             }
             said = trouble;
             sleep(Duration::from_secs(1)).await;
@@ -173,7 +173,7 @@ mod with_mysql {
         loop {
             match make_tables(&settings.database).await {
                 Ok(()) => break,
-                Err(why) => wait(&mut said, &why).await,
+                Err(why) => wait(&mut said, &mysql::MysqlError::from(why)).await,
             }
         }
         let bank = Mysql::start(settings, Bank).await?;

@@ -42,7 +42,7 @@ use consensus_core::{
 };
 use net_quic::{ClusterDir, Role, TransactionError, Transactions, node};
 use raft::Raft;
-use std::{env, error::Error, process::ExitCode};
+use std::{env, error::Error, io::Write as _, process::ExitCode};
 use steps::{Stepping, Steps};
 use twophase::{ReplicatedTwoPhase, TwoPhase};
 
@@ -87,12 +87,18 @@ impl Cluster {
 
 #[tokio::main]
 pub(crate) async fn main() -> ExitCode {
+    // A bounded queue, so that a stalled reader of standard error cannot block a node.
+    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    if let [_, _, "run", ..] = words[..] {
+        let log = tracing_subscriber::fmt().with_writer(stderr.clone());
+        log.with_ansi(false).init();
+    }
     match execute(&words).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
-            eprintln!("{}", net_quic::explain(&*why));
+            let _ = writeln!(stderr, "{}", net_quic::explain(&*why));
             ExitCode::FAILURE
         }
     }
@@ -193,9 +199,6 @@ where
     A: Runnable<Request = Request, Event = Event>,
     R: Resource + 'static,
 {
-    // Log the node's messages, such as lost peers. Keep running if the terminal is closed.
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-    log.with_ansi(false).log_internal_errors(false).init();
     let mut settings = dir.settings::<A>(node)?;
     settings.runtime.placement = Placement::Together;
     let steps = Steps::from_env()?;
