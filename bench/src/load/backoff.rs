@@ -34,12 +34,9 @@ impl Backoff {
 
     /// The pause after the transaction's abort number `aborts`: up to 2^`aborts` round trips.
     pub(super) fn pause(&mut self, aborts: u32, round_trip: Duration) -> Duration {
-        // On fast links, the disks decide how long locks are held. The duration of an abort says
-        // nothing about that, because the coordinator's own participant rejects immediately.
-        let unit = match self.fastest_commit {
-            Some(commit) if round_trip < UNIT_MIN => commit,
-            _ => round_trip,
-        };
+        // Slow disks or busy nodes hold locks for longer than the links suggest. A commit takes up to
+        // two round trips; an abort says nothing, because a local participant rejects immediately.
+        let unit = round_trip.max(self.fastest_commit.unwrap_or_default() / 2);
         let longest = unit.max(UNIT_MIN) * (1 << aborts.min(DOUBLINGS_MAX));
         longest.mul_f64(self.rng.random())
     }

@@ -375,7 +375,23 @@ impl Outages {
     /// The outage of some of the operations; `None` if it had not ended by the end of the run, or
     /// was not [measured](Self::is_measured).
     pub fn of_traffic(&self, fault: usize, traffic: Traffic) -> Option<Away> {
-        self.lock()[fault].away(traffic)
+        let fault = &self.lock()[fault];
+        let away = fault.away(traffic)?;
+        // If no operation of this kind was waiting, the clients of a closed loop may all have been
+        // waiting with the other kind. Their outage then lasted beyond the nodes' recovery.
+        let kind = match traffic.kind {
+            Kind::Read => Kind::Write,
+            Kind::Write => Kind::Read,
+        };
+        let other = fault.away(Traffic { kind, ..traffic });
+        let mut groups = fault.groups(traffic)?.iter();
+        let was_absent =
+            fault.moments.began.is_none() && groups.all(|group| group.clients_waited.is_none());
+        Some(
+            other
+                .filter(|_| was_absent)
+                .map_or(away, |other| longer(other, away)),
+        )
     }
 
     /// The time from a fault until every group had committed a new write. `None` if one never did,
@@ -591,5 +607,16 @@ mod tests {
         assert_eq!(of_sites, [Some(ms(15)), Some(ms(250)), None]);
         assert_eq!(outages.nodes_recovered(0), Some(ms(15)));
         assert!(!outages.is_measured(0, Traffic::READS));
+    }
+
+    #[test]
+    fn clients_that_wait_with_reads_cannot_write_either() {
+        let outages = Outages::new(1, 1);
+        outages.struck(0, ms(100));
+        outages.probed(0, ms(101), ms(115));
+        outages.record(Traffic::READS, 0, (ms(99), ms(350)), true);
+        outages.done(0, ms(350), ms(360));
+        let writes = outages.of_traffic(0, Traffic::WRITES);
+        assert_eq!(writes.map(|away| away.lasted), Some(ms(250)));
     }
 }

@@ -38,7 +38,9 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
                     node,
                     from: None,
                 };
-                if once(&load, replica, part, load.window.timeout).await {
+                // A short timeout of the clients must not hide that the nodes have recovered.
+                let timeout = load.window.timeout.max(2 * SERVE_TIMEOUT + load.slack);
+                if once(&load, replica, part, timeout).await {
                     load.outages.probed(part, started, load.now());
                 }
             });
