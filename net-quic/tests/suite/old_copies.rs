@@ -2,14 +2,18 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cluster::{PATIENCE, in_virtual_time, until},
-    groups::hosts::{Sum, add},
+    cluster::{PATIENCE, in_virtual_time, made, until},
+    groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session},
 };
 use consensus_core::{
-    NodeId, runtime::NodeError, service::replicated_log::Limits, storage::DiskFailure,
+    GroupId, NodeId,
+    runtime::{Management as _, NodeError},
+    service::replicated_log::Limits,
+    storage::{DiskFailure, wal},
 };
 use net_quic::{
-    node::{self, Durability, ReplicaNode, Settings, StartError},
+    Role, member,
+    node::{self, Durability, ReplicaNode, ReplicaSettings, Settings, StartError},
     testing::TestDir,
 };
 use raft::Raft;
@@ -211,5 +215,69 @@ fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old
             let error = net_quic::explain(&nodes.start_copy(&copy).await.unwrap_err());
             assert!(error.contains(expected), "{error}");
         }
+    });
+}
+
+#[test]
+fn a_downgrade_and_a_torn_write_raise_no_alarm() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::new().await;
+        let data = nodes.dir.data(NodeId(3));
+        nodes.stop(3).await;
+        // Release 0.1.2 leaves the file as it is.
+        let lineage = fs::read(data.join("lineage")).unwrap();
+        let older = nodes.start_with(3, |settings| settings.limits.versions = 1..=5);
+        let older = older.await.unwrap();
+        nodes.running.insert(3, older);
+        nodes.write().await;
+        nodes.stop(3).await;
+        fs::write(data.join("lineage"), lineage).unwrap();
+
+        let newest = wal::inspect(&data).unwrap().segments.pop().unwrap();
+        let mut bytes = fs::read(&newest.file).unwrap();
+        bytes.truncate(newest.used as usize);
+        bytes.extend([7; 100]);
+        fs::write(&newest.file, bytes).unwrap();
+        nodes.start(3).await;
+        assert!(nodes.running[&3].report().torn.is_some());
+        nodes.write().await;
+    });
+}
+
+#[test]
+fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
+    in_virtual_time(async {
+        let (mut hosts, removed) = (Hosts::start().await, GroupId(7));
+        hosts.start_groups([7]).await;
+        let client = hosts.client(Role::Client);
+        let mut session = session(&client, 7).await;
+        add(&mut session, 1).await;
+        let data = hosts.data(3);
+        let has_records = || {
+            let segments = wal::inspect(&data).unwrap().segments;
+            segments
+                .iter()
+                .any(|segment| segment.records.contains_key(&removed))
+        };
+        until("node 3 has records", has_records).await;
+        hosts.hosts[&3].remove(removed).await.unwrap();
+        // The first start begins a new segment, and the second finds only that.
+        for _ in 0..2 {
+            hosts.stop(3).await;
+            hosts.start_host(3).await;
+            until("the segment is deleted", || !has_records()).await;
+        }
+        let joining = || ReplicaSettings::joining(removed, INITIAL_MEMBERS);
+        hosts.try_start(3, joining()).await.unwrap();
+        let disk = hosts.replicas[&(3, 7)].disk();
+        let member = member(NodeId(3), disk, hosts.addresses[&NodeId(3)]);
+        let group = hosts.client(Role::Operator).group(removed);
+        made(|left| group.readmit(member.clone(), left)).await;
+        made(|left| group.promote(NodeId(3), left)).await;
+        hosts.stop(3).await;
+        hosts.start_host(3).await;
+        hosts.try_start(3, joining()).await.unwrap();
+        hosts.stop(2).await;
+        assert_eq!(add(&mut session, 1).await, 2);
     });
 }
