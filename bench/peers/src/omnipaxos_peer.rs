@@ -9,7 +9,8 @@ use omnipaxos_storage::memory_storage::MemoryStorage;
 
 #[derive(Clone, Debug, Entry)]
 struct Command {
-    _payload: Vec<u8>,
+    /// Inline, because omnipaxos clones an entry several times.
+    _payload: [u8; PAYLOAD],
 }
 
 struct Three {
@@ -29,7 +30,7 @@ impl Three {
             if self.in_flight.is_empty() {
                 return;
             }
-            for message in std::mem::take(&mut self.in_flight) {
+            for message in self.in_flight.drain(..) {
                 let to = message.get_receiver() as usize - 1;
                 self.nodes[to].handle_incoming(message);
             }
@@ -41,7 +42,7 @@ impl Cluster for Three {
     fn decide(&mut self, window: usize) {
         for _ in 0..window {
             let command = Command {
-                _payload: vec![7; PAYLOAD],
+                _payload: [7; PAYLOAD],
             };
             let appended = self.nodes[self.leader].append(command);
             appended.expect("a leader takes commands");

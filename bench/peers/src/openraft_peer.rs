@@ -4,7 +4,6 @@
 //! which is faster here than its default.
 
 use crate::{PAYLOAD, in_process::Clients};
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use openraft::{
     Config, EntryPayload, OptionalSend, Raft, RaftLogReader, RaftSnapshotBuilder, RaftTypeConfig,
@@ -54,7 +53,7 @@ pub(crate) enum Layout {
 }
 
 #[derive(Clone, Debug)]
-struct Command(Bytes);
+struct Command([u8; PAYLOAD]);
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -421,7 +420,7 @@ impl Clients for OpenRaft {
                 let leader = leader.clone();
                 tasks.spawn(async move {
                     for _ in 0..operations {
-                        let command = Command(Bytes::from(vec![7; PAYLOAD]));
+                        let command = Command([7; PAYLOAD]);
                         leader.client_write(command).await.expect("nothing fails");
                     }
                 });

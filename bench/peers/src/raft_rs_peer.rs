@@ -2,6 +2,7 @@
 //! by default.
 
 use crate::{Cluster, PAYLOAD};
+use bytes::Bytes;
 use raft_rs::{
     Config, RawNode, StateRole,
     prelude::{Entry, Message, MessageType},
@@ -28,7 +29,7 @@ impl Three {
     /// `RawNode::propose` sends the same message, with a single entry.
     fn propose(&mut self, commands: usize) {
         let entry = || Entry {
-            data: vec![7; PAYLOAD],
+            data: Bytes::from_static(&[7; PAYLOAD]),
             ..Entry::default()
         };
         let mut message = Message {
@@ -74,7 +75,7 @@ impl Three {
             if !busy && self.in_flight.is_empty() {
                 return;
             }
-            for message in std::mem::take(&mut self.in_flight) {
+            for message in self.in_flight.drain(..) {
                 let to = message.to as usize - 1;
                 self.nodes[to].step(message).expect("peers know each other");
             }

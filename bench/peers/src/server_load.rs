@@ -1,6 +1,7 @@
-//! Puts to a running etcd, by clients that share connections. Their operations, the moments at which these are due, and
+//! Puts to a running server, by clients that share connections. Their operations, the moments at which these are due, and
 //! the record of the results are those of the clients of our own nodes.
 
+use crate::connection::Connection;
 use bench::{
     load::{Begun, RecordShards},
     recorder::{Kind, Measured, Outcome, Window},
@@ -10,13 +11,12 @@ use bench::{
 };
 use bytes::Bytes;
 use consensus_core::kv::Operation;
-use etcd_client::Client;
 use std::{fs, sync::Arc, thread, time::Duration};
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet, time::Instant};
 
 /// Time before measuring.
 const WARM_UP: Duration = Duration::from_millis(700);
-/// The timeout of our clients. The etcd clients wait indefinitely for a response, and the whole
+/// The timeout of our clients. These clients wait indefinitely for a response, and the whole
 /// wait counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients on one connection, as in etcd's own published benchmarks.
@@ -26,6 +26,7 @@ const SEED: u64 = 7;
 
 /// The load, as given on the command line.
 pub(crate) struct Load {
+    pub(crate) system: String,
     pub(crate) endpoint: String,
     pub(crate) seconds: f64,
     pub(crate) bytes: usize,
@@ -68,7 +69,7 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
         verdict.refuse(nothing);
     }
     let mut run = model::Run::default();
-    run.algorithm = "etcd".to_owned();
+    run.algorithm.clone_from(&load.system);
     run.nodes = nodes;
     run.clients = load.clients;
     run.mode = rate.map_or(model::Loop::Closed, |_| model::Loop::Open);
@@ -142,13 +143,13 @@ impl Shared {
     /// Does one operation, and records it.
     async fn put(
         &self,
-        line: &mut Client,
+        connection: &mut Connection,
         client: u32,
         (key, value): (Bytes, Bytes),
         intended: Duration,
     ) {
         let started = self.now();
-        line.put(key, value, None).await.expect("a healthy etcd");
+        connection.put(key, value).await;
         let begun = Begun {
             client,
             intended,
@@ -170,11 +171,11 @@ fn next(operations: &mut Operations) -> (Bytes, Bytes) {
 
 /// Figures of the puts, and the members' CPU time meanwhile.
 async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
-    let mut lines = Vec::new();
+    let mut connections = Vec::new();
     for _ in 0..load.clients.div_ceil(SHARING) {
-        let line = Client::connect([&load.endpoint], None).await;
-        lines.push(line.expect("etcd listens"));
+        connections.push(Connection::open(&load.system, &load.endpoint).await);
     }
+    connections[0].create_keys(workload.keys).await;
     let window = Window {
         warmup: WARM_UP,
         measured: Duration::from_secs_f64(load.seconds),
@@ -190,7 +191,7 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     if load.rate > 0.0 {
         let schedule = Schedule::new(load.rate, Arrivals::Poisson, 0, 1, SEED).expect("a rate");
         tasks.spawn(at_rate(
-            lines,
+            connections,
             load.clients,
             schedule,
             operations(0),
@@ -198,9 +199,9 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
         ));
     } else {
         for number in 0..load.clients {
-            let line = lines[number as usize % lines.len()].clone();
+            let connection = connections[number as usize % connections.len()].clone();
             tasks.spawn(client(
-                line,
+                connection,
                 number,
                 operations(number),
                 Arc::clone(&shared),
@@ -219,7 +220,7 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
 /// Puts at given moments, as our nodes get them: each by the first free client, and timed from the moment at which it
 /// was due.
 async fn at_rate(
-    lines: Vec<Client>,
+    connections: Vec<Connection>,
     clients: u32,
     schedule: Schedule,
     mut operations: Operations,
@@ -238,7 +239,10 @@ async fn at_rate(
             thread::sleep(intended.saturating_sub(shared.now()));
             let client = number as u32 % clients;
             shared.records.issue(client, intended);
-            let (mut line, free) = (lines[number % lines.len()].clone(), Arc::clone(&free));
+            let (mut connection, free) = (
+                connections[number % connections.len()].clone(),
+                Arc::clone(&free),
+            );
             let (pair, shared) = (next(&mut operations), Arc::clone(&shared));
             let put = async move {
                 let _client = match free.try_acquire() {
@@ -250,7 +254,7 @@ async fn at_rate(
                     // All are busy, which is not the clients' fault.
                     Err(_) => free.acquire().await.expect("it is never closed"),
                 };
-                shared.put(&mut line, client, pair, intended).await;
+                shared.put(&mut connection, client, pair, intended).await;
             };
             puts.spawn_on(put, &runtime);
         }
@@ -261,7 +265,12 @@ async fn at_rate(
 }
 
 /// Sends the next put after each response.
-async fn client(mut line: Client, number: u32, mut operations: Operations, shared: Arc<Shared>) {
+async fn client(
+    mut connection: Connection,
+    number: u32,
+    mut operations: Operations,
+    shared: Arc<Shared>,
+) {
     loop {
         let intended = shared.now();
         if intended >= shared.window.end() {
@@ -269,6 +278,6 @@ async fn client(mut line: Client, number: u32, mut operations: Operations, share
         }
         shared.records.issue(number, intended);
         let pair = next(&mut operations);
-        shared.put(&mut line, number, pair, intended).await;
+        shared.put(&mut connection, number, pair, intended).await;
     }
 }

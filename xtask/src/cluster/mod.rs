@@ -120,17 +120,21 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     signals.run_then(work, shells.clone().ended())
 }
 
-/// Runs `cluster` with these flags and then the durable baseline, without a report. An aborted run
-/// is marked invalid.
+/// Runs `cluster` with these flags and optionally the durable baseline, without a report. An
+/// aborted run is marked invalid.
 ///
 /// # Errors
 /// When the flags are wrong.
-pub(crate) async fn runs(line: &str, catalogue: Catalogue) -> anyhow::Result<Vec<Run>> {
+pub(crate) async fn runs(
+    line: &str,
+    with_baseline: bool,
+    catalogue: Catalogue,
+) -> anyhow::Result<Vec<Run>> {
     let flags = ClusterFlags::of(line)?;
     let algorithms = catalogue.chosen(&flags.algorithm)?;
-    let baseline = [(Baseline::UnreplicatedSync.name(), Durability::Fsync)];
+    let baseline = with_baseline.then_some((Baseline::UnreplicatedSync.name(), Durability::Fsync));
     let seed = rand::random::<u32>().into();
-    let mut plans = plan::plans(&flags, &algorithms, &baseline, &[], seed)?;
+    let mut plans = plan::plans(&flags, &algorithms, baseline.as_slice(), &[], seed)?;
     plans.iter_mut().for_each(|plan| plan.idles = false);
     let parent = parent();
     let mut runs = Vec::new();

@@ -150,16 +150,16 @@ pub(crate) struct CompareFlags {
 }
 
 /// Benchmarks other systems in interleaved runs: raft-rs, omnipaxos and openraft in one process,
-/// etcd on real nodes.
+/// etcd and ZooKeeper on real nodes.
 ///
 /// The libraries are in a separate workspace, bench/peers, which is built first. Without `protoc`,
-/// raft-rs and etcd are skipped; without `etcd`, only etcd is. Takes about 20 minutes.
+/// raft-rs and etcd are skipped; so is a server that is not installed. Allow half an hour.
 ///
 /// Exit status: 0 on success; 1 if a build or a run fails; 2 if `--out` cannot be used.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PeersFlags {
     /// Write a report of the runs on real nodes to this directory, as `cluster` does. Needs
-    /// `protoc` and `etcd`
+    /// `protoc` and `etcd`, or Debian's `zookeeper`
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }

@@ -1,9 +1,11 @@
-//! `cargo xtask peers`: compares other systems with ours: libraries in one process, and etcd on
-//! real nodes. Systems that are not installed are reported and skipped.
+//! `cargo xtask peers`: compares other systems with ours: libraries in one process, and etcd and
+//! ZooKeeper on real nodes. Systems that are not installed are reported and skipped.
 
 mod etcd;
 mod real;
+mod servers;
 mod table;
+mod zookeeper;
 
 use crate::{
     algorithms::Catalogue,
@@ -16,19 +18,23 @@ use anyhow::Context as _;
 use serde_json::Value;
 use std::{
     env,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
 /// Runs `peers`.
 pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
     let (protoc, etcd) = (is_installed("protoc"), is_installed("etcd"));
+    let zookeeper = Path::new(zookeeper::JAR).exists() && is_installed("java");
+    let mut systems = Vec::new();
+    systems.extend((protoc && etcd).then_some(&etcd::ETCD));
+    systems.extend(zookeeper.then_some(&zookeeper::ZOOKEEPER));
     let mut signals = Handler::install()?;
     let directory = match &flags.out {
-        Some(_) if !(protoc && etcd) => {
+        Some(_) if systems.is_empty() => {
             return Err(refusal(
-                "--out: the report compares our nodes with etcd: install `protoc` and `etcd` (Debian: \
-                 protobuf-compiler, etcd-server)",
+                "--out: the report compares our nodes with other servers: install `protoc` and `etcd`, \
+                 or ZooKeeper (Debian: protobuf-compiler, etcd-server, zookeeper)",
             ));
         }
         out => out.as_deref().map(ReportDir::given).transpose()?,
@@ -51,43 +57,46 @@ pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8
         crate::output::eshowln!(
             "left out: etcd on real nodes, which is not installed (Debian: etcd-server)"
         );
-    } else if protoc {
+    }
+    if !zookeeper {
+        crate::output::eshowln!("left out: ZooKeeper, which is not installed (Debian: zookeeper)");
+    }
+    if !systems.is_empty() {
         let directory = directory.as_ref().map(|directory| &*directory.path);
-        return real::show(signals, catalogue, &program()?, directory);
+        return real::show(signals, catalogue, &systems, &program(protoc)?, directory);
     }
     Ok(DONE)
 }
 
 /// Builds and runs the program that drives the other libraries.
 fn libraries(protoc: bool) -> Command {
-    let mut cargo = cargo("run");
+    cargo("run", protoc)
+}
+
+/// A cargo command for that program. It shares this workspace's target directory, so that common
+/// dependencies are built once.
+fn cargo(command: &str, protoc: bool) -> Command {
+    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo
+        .args([command, "--release", "--locked", "--manifest-path"])
+        .arg(root().join("bench/peers/Cargo.toml"))
+        .env("CARGO_TARGET_DIR", target());
     if !protoc {
         cargo.arg("--no-default-features");
     }
     cargo
 }
 
-/// A cargo command for that program. It shares this workspace's target directory, so that common
-/// dependencies are built once.
-fn cargo(command: &str) -> Command {
-    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo
-        .args([command, "--release", "--locked", "--manifest-path"])
-        .arg(root().join("bench/peers/Cargo.toml"))
-        .env("CARGO_TARGET_DIR", target());
-    cargo
-}
-
 /// The path of the program built by [`libraries`]. Cargo has to be asked, because `build.target`
 /// changes the directory.
-fn program() -> anyhow::Result<PathBuf> {
-    let output = cargo("build")
+fn program(protoc: bool) -> anyhow::Result<PathBuf> {
+    let output = cargo("build", protoc)
         .args(["--quiet", "--message-format=json-render-diagnostics"])
         .stderr(Stdio::inherit())
         .output()
         .context("starting cargo")?;
     let program = executable(&String::from_utf8_lossy(&output.stdout));
-    program.context("cargo did not report the path of the etcd load generator")
+    program.context("cargo did not report the path of the load generator")
 }
 
 /// Extracts the executable's path from cargo's `--message-format=json` output.

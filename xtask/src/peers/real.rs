@@ -1,8 +1,8 @@
-//! Compares three etcd nodes with three of ours, under the same clients, in alternating runs.
+//! Compares three nodes of other systems with three of ours, under the same clients, in alternating runs.
 
 use super::{
-    etcd::{self, Etcd},
-    table::{Row, figures, of_turns, table},
+    servers::{Servers, System},
+    table::{Line, Row, figures, of_turns, table},
 };
 use crate::{algorithms::Catalogue, cluster, exit_status::DONE, interrupt};
 use anyhow::{Context as _, bail};
@@ -10,7 +10,8 @@ use bench::{
     report::model::{Environment, Report, Run, Verdict},
     statistics::median,
 };
-use std::{path::Path, process::Command, time::Duration};
+use std::{path::Path, time::Duration};
+use tokio::process::Command;
 
 /// The workloads: few to many closed-loop clients, a typical fixed rate, and large values.
 pub(super) const LOADS: [Load; 8] = [
@@ -35,11 +36,17 @@ pub(super) const LOADS: [Load; 8] = [
         ..Load::closed(8)
     },
 ];
-const OURS: [&str; 2] = ["multipaxos", "raft"];
+/// The titles of the runs of [`ours`].
+const OURS: [&str; 4] = [
+    "multipaxos, TLS",
+    "raft, TLS",
+    "raft, TLS, --apply-apart",
+    "floor: one node",
+];
+/// The load that warms a JVM up.
+const WARMUP_LOAD: Load = Load::closed(128);
 /// Repetitions per system and workload. The median is reported.
 const TURNS: u32 = 5;
-/// The title of the baseline's column.
-const FLOOR: &str = "floor: one node";
 /// The logs that share the disk.
 const LOGS: usize = 3;
 /// The disk's bandwidth is measured for values of at least this size. With shorter ones, the CPU
@@ -88,28 +95,28 @@ impl Load {
 }
 
 /// Runs the comparison, prints the table, writes a report to `directory`, and returns the exit status.
-/// `program` is the etcd load generator. After an interruption or error, the table has the
+/// `program` is their load generator. After an interruption or error, the table has the
 /// completed workloads and the report all completed runs.
 ///
 /// # Errors
-/// If etcd does not start or serve.
+/// If another system does not start or serve.
 pub(super) fn show(
     signals: interrupt::Handler,
     catalogue: Catalogue,
+    systems: &[&'static System],
     program: &Path,
     directory: Option<&Path>,
 ) -> anyhow::Result<u8> {
-    let names = names()?;
     // Capture this first: the tree may be at another commit when the runs end.
     let environment = cluster::environment(BUSY);
     let (mut rows, mut runs) = (Vec::new(), Vec::new());
     let ended = signals.run(async {
-        measure(catalogue, program, &names[0], &mut rows, &mut runs).await?;
+        measure(catalogue, program, systems, &mut rows, &mut runs).await?;
         Ok(DONE)
     });
     if !rows.is_empty() {
         let profile = environment.profile.as_deref().unwrap_or("unknown");
-        crate::output::show!("{}", table(&names, &rows, profile));
+        crate::output::show!("{}", table(&rows, profile));
     }
     if let Some(directory) = directory.filter(|_| !runs.is_empty()) {
         report(environment, runs).write(directory)?;
@@ -122,30 +129,32 @@ pub(super) fn report(environment: Environment, runs: Vec<Run>) -> Report {
     Report::new(cluster::command_line(), environment, runs)
 }
 
-fn names() -> anyhow::Result<Vec<String>> {
-    let theirs = etcd::version()? + ", no TLS";
-    let ours = OURS.map(|name| format!("{name}, TLS"));
-    Ok(std::iter::once(theirs)
-        .chain(ours)
-        .chain([FLOOR.to_owned()])
-        .collect())
-}
-
-/// Appends each run, and a row per workload, as soon as it is measured. `name` is etcd's column
-/// title.
+/// Appends each run, and a row per workload, as soon as it is measured.
 async fn measure(
     catalogue: Catalogue,
     program: &Path,
-    name: &str,
+    systems: &[&'static System],
     rows: &mut Vec<Row>,
     runs: &mut Vec<Run>,
 ) -> anyhow::Result<()> {
     for load in LOADS {
-        // One list each for etcd, our protocols and the baseline.
-        let (mut turns, mut bandwidths) = (vec![Vec::new(); 2 + OURS.len()], Vec::new());
+        let mut peers = Vec::new();
+        for system in systems
+            .iter()
+            .filter(|system| load.bytes <= system.bytes_max)
+        {
+            peers.push(Peer::new(system, program).await?);
+        }
+        if peers.is_empty() {
+            continue;
+        }
+        let (mut turns, mut bandwidths) = (vec![Vec::new(); peers.len() + OURS.len()], Vec::new());
         for turn in 0..TURNS {
             crate::output::eshowln!("real nodes, {}, turn {} of {TURNS}", load.title(), turn + 1);
-            let mut measured = vec![theirs(program, name, load).await?];
+            let mut measured = Vec::new();
+            for peer in &mut peers {
+                measured.push(peer.run(program, load).await?);
+            }
             measured.extend(ours(catalogue, load).await?);
             for (turns, mut run) in turns.iter_mut().zip(measured) {
                 turns.push(figures(&run));
@@ -156,9 +165,13 @@ async fn measure(
                 bandwidths.push(bandwidth().await?);
             }
         }
+        let titles = peers.iter().map(|peer| peer.title.clone());
+        let titles = titles.chain(OURS.map(str::to_owned));
+        let mut lines: Vec<Line> = titles.zip(turns.into_iter().map(of_turns)).collect();
         rows.push(Row {
             load,
-            cells: turns.into_iter().map(of_turns).collect(),
+            ours: lines.split_off(peers.len()),
+            peers: lines,
             disk_ops: median(&bandwidths).map(|bytes| bytes / f64::from(load.bytes)),
         });
     }
@@ -173,48 +186,90 @@ async fn bandwidth() -> anyhow::Result<f64> {
     Ok(measured.context("measuring the disk's bandwidth")? / LOGS as f64)
 }
 
-/// Runs one repetition on etcd, which is stopped again before our nodes run.
-async fn theirs(program: &Path, name: &str, load: Load) -> anyhow::Result<Run> {
-    let (parent, program) = (cluster::parent(), program.to_owned());
-    let measured = tokio::task::spawn_blocking(move || -> anyhow::Result<Run> {
-        let etcd = Etcd::start(&parent)?;
-        let endpoint = etcd.leader().context("etcd has lost its leader")?;
-        let output = Command::new(program)
-            .args(["etcd", &endpoint, &SECONDS.to_string()])
-            .args([load.bytes, load.clients, load.rate].map(|number| number.to_string()))
-            .args(etcd.processes().map(|process| process.to_string()))
-            .output()
-            .context("starting the etcd load generator")?;
-        if !output.status.success() {
-            let words = String::from_utf8_lossy(&output.stderr).into_owned();
-            bail!("the etcd load generator failed: {words}");
+/// Another system, during the repetitions of one workload.
+struct Peer {
+    system: &'static System,
+    title: String,
+    /// Servers that need a warm-up stay idle between their runs. Others start anew for each.
+    warm: Option<Servers>,
+}
+
+impl Peer {
+    async fn new(system: &'static System, program: &Path) -> anyhow::Result<Self> {
+        let (title, mut warm) = ((system.version)()? + ", no TLS", None);
+        if system.warmup_s > 0 {
+            crate::output::eshowln!("warming {} up for {} s", system.name, system.warmup_s);
+            let servers = warm.insert(Servers::start(system, &cluster::parent())?);
+            generate(program, servers, WARMUP_LOAD, system.warmup_s).await?;
         }
-        let run: Run = serde_json::from_slice(&output.stdout)
-            .context("reading the result of the etcd load generator")?;
-        if run.operations == 0 {
-            bail!("etcd completed no operation in {SECONDS} s: there is nothing to compare with");
-        }
+        Ok(Self {
+            system,
+            title,
+            warm,
+        })
+    }
+
+    /// Runs one repetition.
+    async fn run(&mut self, program: &Path, load: Load) -> anyhow::Result<Run> {
+        let servers = match &mut self.warm {
+            Some(warm) => warm,
+            None => &mut Servers::start(self.system, &cluster::parent())?,
+        };
+        let mut run = generate(program, servers, load, SECONDS).await?;
+        run.verdict.reasons.extend(cluster::warnings());
+        run.system = Some(self.title.clone());
+        let (prefix, title) = (Verdict::ANOTHER_SYSTEM, &self.title);
+        run.verdict.reasons.push(format!(
+            "{prefix}{title}, as its makers deliver it; ours uses TLS, and fewer connections"
+        ));
         Ok(run)
-    });
-    let mut run = measured.await??;
-    run.verdict.reasons.extend(cluster::warnings());
-    run.system = Some(name.to_owned());
-    let begins = Verdict::ANOTHER_SYSTEM;
-    run.verdict.reasons.push(format!(
-        "{begins}{name}, as its makers deliver it; ours uses TLS, and fewer connections"
-    ));
+    }
+}
+
+/// Runs the load generator against the leader.
+async fn generate(
+    program: &Path,
+    servers: &mut Servers,
+    load: Load,
+    seconds: u64,
+) -> anyhow::Result<Run> {
+    let (name, leader) = (servers.system.name, servers.leader().await?);
+    let output = Command::new(program)
+        .args([name, &leader.to_string(), &seconds.to_string()])
+        .args([load.bytes, load.clients, load.rate].map(|number| number.to_string()))
+        .args(servers.processes().map(|process| process.to_string()))
+        .kill_on_drop(true)
+        .output()
+        .await
+        .context("starting the load generator")?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("the load generator for {name} failed: {stderr}");
+    }
+    let run: Run = serde_json::from_slice(&output.stdout)
+        .context("reading the result of the load generator")?;
+    if run.operations == 0 {
+        bail!("{name} completed no operation in {seconds} s: there is nothing to compare with");
+    }
     Ok(run)
 }
 
+/// One run for each of [`OURS`].
 async fn ours(catalogue: Catalogue, load: Load) -> anyhow::Result<Vec<Run>> {
     let mut line = format!(
-        "--algorithm {} --clients {} --duration {SECONDS} --warmup 0.7 --payload {}",
-        OURS.join(","),
-        load.clients,
-        load.bytes
+        "--clients {} --duration {SECONDS} --warmup 0.7 --payload {}",
+        load.clients, load.bytes
     );
     if load.rate > 0 {
         line.push_str(&format!(" --rate {}", load.rate));
     }
-    cluster::runs(&line, catalogue).await
+    let inline = format!("{line} --algorithm multipaxos,raft");
+    let mut runs = cluster::runs(&inline, true, catalogue).await?;
+    let apart = format!("{line} --algorithm raft --apply-apart");
+    for mut run in cluster::runs(&apart, false, catalogue).await? {
+        // A report would otherwise take it for a repetition of the other Raft.
+        run.options.insert("apply".to_owned(), "apart".to_owned());
+        runs.insert(runs.len() - 1, run);
+    }
+    Ok(runs)
 }

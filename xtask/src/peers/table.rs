@@ -1,4 +1,4 @@
-//! The table of the comparison with etcd: medians, ratios and floors.
+//! The table of the comparison with other servers: medians, ratios and floors.
 
 use super::real::Load;
 use bench::{
@@ -41,28 +41,24 @@ impl Figures {
         }
     }
 
-    /// Formats the figures, with ratios to `peer` if given.
-    fn cell(&self, peer: Option<&Self>) -> String {
+    /// Formats the figures, each with its ratio to the best of `peers`, if there are any.
+    fn cells(&self, peers: &[Self]) -> [String; 5] {
         let shown = |number: f64, decimals: usize| match number.is_nan() {
             true => "–".to_owned(),
             false => format!("{number:.decimals$}"),
         };
-        let line = |name: &str, of: fn(&Self) -> f64, unit: &str| {
-            let ratio = peer.map(|peer| format!(" ({}×)", shown(of(self) / of(peer), 2)));
-            format!(
-                "{name}{} {unit}{}",
-                shown(of(self), 0),
-                ratio.unwrap_or_default()
-            )
+        let cell = |of: fn(&Self) -> f64, better: fn(f64, f64) -> f64| {
+            let best = peers.iter().map(of).reduce(better);
+            let ratio = best.map(|best| format!(" ({}×)", shown(of(self) / best, 2)));
+            shown(of(self), 0) + &ratio.unwrap_or_default()
         };
-        let lines = [
-            line("", |figures| figures.ops, "/s"),
-            line("p50 ", |figures| figures.p50_us, "µs"),
-            line("p99 ", |figures| figures.p99_us, "µs"),
-            line("CPU ", |figures| figures.cpu_us, "µs"),
-            line("RSS ", |figures| figures.rss_mib, "MiB"),
-        ];
-        lines.join("\n")
+        [
+            cell(|figures| figures.ops, f64::max),
+            cell(|figures| figures.p50_us, f64::min),
+            cell(|figures| figures.p99_us, f64::min),
+            cell(|figures| figures.cpu_us, f64::min),
+            cell(|figures| figures.rss_mib, f64::min),
+        ]
     }
 }
 
@@ -76,58 +72,71 @@ pub(super) fn of_turns(turns: Vec<Cell>) -> Cell {
     valid.map(|turns| Figures::median(&turns))
 }
 
+/// The title of a system, and its result.
+pub(super) type Line = (String, Cell);
+
 /// All systems under one load.
 pub(super) struct Row {
     pub(super) load: Load,
-    /// Etcd first, and the baseline last.
-    pub(super) cells: Vec<Cell>,
+    pub(super) peers: Vec<Line>,
+    /// The baseline is last.
+    pub(super) ours: Vec<Line>,
     /// The most operations per second that the disk can log for three nodes, if that was measured.
     pub(super) disk_ops: Option<f64>,
 }
 
 /// Formats the table, the reasons for invalid cells, and the Cargo profile of our nodes and
 /// clients.
-pub(super) fn table(names: &[String], rows: &[Row], profile: &str) -> String {
+pub(super) fn table(rows: &[Row], profile: &str) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(COLUMNS);
-    let title = "3 real nodes".to_owned();
-    table.set_header(std::iter::once(&title).chain(names));
+    table.set_header([
+        "3 real nodes",
+        "operations/s",
+        "p50, µs",
+        "p99, µs",
+        "CPU, µs",
+        "RSS, MiB",
+    ]);
     let mut notes = String::new();
-    for Row {
-        load,
-        cells,
-        disk_ops,
-    } in rows
-    {
-        let peer = cells[0].as_ref().ok();
-        let mut row = vec![load.title().replace(", ", "\n")];
-        for (column, (name, cell)) in names.iter().zip(cells).enumerate() {
-            row.push(match cell {
-                Ok(figures) => figures.cell(peer.filter(|_| column > 0)),
-                Err(why) => {
-                    notes.push_str(&format!("invalid: {name}, {}: {why}\n", load.title()));
-                    "invalid".to_owned()
+    for row in rows {
+        let title = row.load.title();
+        table.add_row([&title]);
+        // An invalid peer may have been the best one, so then there are no ratios.
+        let peers: Result<Vec<_>, _> = row.peers.iter().map(|(_, cell)| cell.clone()).collect();
+        for (lines, peers) in [
+            (&row.peers, Vec::new()),
+            (&row.ours, peers.unwrap_or_default()),
+        ] {
+            for (name, cell) in lines {
+                let mut cells = vec![format!("  {name}")];
+                match cell {
+                    Ok(figures) => cells.extend(figures.cells(&peers)),
+                    Err(why) => {
+                        notes.push_str(&format!("invalid: {name}, {title}: {why}\n"));
+                        cells.push("invalid".to_owned());
+                    }
                 }
-            });
+                table.add_row(cells);
+            }
         }
-        if let (Some(floor), Some(ops)) = (row.last_mut(), disk_ops) {
-            floor.push_str(&format!("\ndisk {ops:.0} /s"));
+        if let Some(ops) = row.disk_ops {
+            table.add_row(["  disk", &format!("{ops:.0}")]);
         }
-        // An empty line separates the rows.
-        row.iter_mut().for_each(|cell| cell.push('\n'));
-        table.add_row(row);
     }
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     notes.push_str(
-        "all on one machine, with fsync; CPU: of all nodes per operation; RSS: the largest peak; in parentheses: ratio to etcd\n\
+        "all on one machine, with fsync; CPU: of all nodes per operation; RSS: the largest peak\n\
+         in parentheses: ratio to the best other system; --apply-apart: the library's default placement\n\
+         etcd also keeps a versioned store on disk; ZooKeeper (with a warm JVM) and ours keep their state in memory\n\
          floor: one node that only receives, syncs, applies and replies; disk: its bandwidth, shared by three logs\n",
     );
     notes.push_str(&format!(
-        "ours is built with the Cargo profile `{profile}`, etcd as its makers deliver it\n"
+        "ours is built with the Cargo profile `{profile}`, the others as their makers deliver them\n"
     ));
     if profile != MEASURE {
         notes.push_str(&format!(
@@ -171,11 +180,18 @@ mod tests {
     use std::path::Path;
 
     fn row(load: usize, cells: Vec<Cell>) -> Row {
-        let (load, disk_ops) = (LOADS[load], None);
+        let names = [
+            "etcd 3.4.23, no TLS",
+            "multipaxos",
+            "raft, TLS, --apply-apart",
+            "floor: one node",
+        ];
+        let mut lines: Vec<_> = names.map(str::to_owned).into_iter().zip(cells).collect();
         Row {
-            load,
-            cells,
-            disk_ops,
+            load: LOADS[load],
+            ours: lines.split_off(1),
+            peers: lines,
+            disk_ops: None,
         }
     }
 
@@ -194,17 +210,15 @@ mod tests {
             vec![Ok(of(1_000.0, 999_999.0)), ours.clone(), ours.clone(), ours],
         );
         row.disk_ops = Some(69.0);
-        let names = [
-            "etcd 3.4.23, no TLS",
-            "multipaxos, TLS",
-            "raft, TLS",
-            "floor: one node",
-        ];
-        let text = table(&names.map(str::to_owned), &[row], "release");
+        let text = table(&[row], "release");
         let fits = |line: &str| line.chars().count() <= COLUMNS.into();
         assert!(text.lines().all(fits), "{text}");
-        assert_eq!(text.matches("p99 999999 µs (1.00×)").count(), 3, "{text}");
-        assert!(text.contains("disk 69 /s"), "{text}");
+        assert_eq!(text.matches("999999 (1.00×)").count(), 9, "{text}");
+        assert!(
+            text.lines()
+                .any(|line| line.contains("disk") && line.contains(" 69 ")),
+            "{text}"
+        );
     }
 
     /// A line of output from the etcd load generator.
@@ -245,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_taken_of_medians() {
+    fn ratios_are_taken_of_medians_and_of_the_best_peer_for_each_figure() {
         let turn = |ops, p50_us| Figures {
             ops,
             p50_us,
@@ -254,10 +268,16 @@ mod tests {
             rss_mib: 80.0,
         };
         let ours = Figures::median(&[turn(900.0, 50.0), turn(1_000.0, 40.0), turn(10.0, 90.0)]);
-        let theirs = turn(300.0, 100.0);
+        let theirs = [turn(300.0, 200.0), turn(100.0, 100.0)];
         assert_eq!(
-            ours.cell(Some(&theirs)),
-            "900 /s (3.00×)\np50 50 µs (0.50×)\np99 150 µs (0.50×)\nCPU 100 µs (0.50×)\nRSS 80 MiB (1.00×)"
+            ours.cells(&theirs),
+            [
+                "900 (3.00×)",
+                "50 (0.50×)",
+                "150 (0.50×)",
+                "100 (0.50×)",
+                "80 (1.00×)"
+            ]
         );
     }
 
@@ -270,8 +290,7 @@ mod tests {
         report.runs[0].rss_bytes_max = 0;
         let unknown = figures(&report.runs[0]).expect("it is valid");
         for figures in [unknown, Figures::median(&[known, unknown, known])] {
-            let cell = figures.cell(Some(&known));
-            assert!(cell.ends_with("CPU – µs (–×)\nRSS – MiB (–×)"), "{cell}");
+            assert_eq!(figures.cells(&[known])[3..], ["– (–×)", "– (–×)"]);
         }
     }
 
@@ -285,29 +304,28 @@ mod tests {
         starved.verdict.valid = false;
         starved.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
         let turns = |last: &Run| of_turns([&good, &good, last].map(figures).to_vec());
-        let names = ["etcd", "multipaxos", "raft"].map(str::to_owned);
         let rows = [1, 4].map(|load| {
             let multipaxos = turns(if load == 4 { &starved } else { &good });
             row(load, vec![turns(&good), multipaxos, turns(&good)])
         });
-        let text = table(&names, &rows, MEASURE);
-        assert_eq!(text.matches("p50 5003 µs").count(), 5, "{text}");
+        let text = table(&rows, MEASURE);
+        assert_eq!(text.matches(" 5003 ").count(), 5, "{text}");
         let why =
             "invalid: multipaxos, 64 clients, 1000 /s, 256 B: starved: free clients sent late\n";
         assert!(text.contains(why), "{text}");
         // An invalid peer cell yields no ratios.
         let rows = [row(0, vec![turns(&starved), turns(&good), turns(&good)])];
-        let text = table(&names, &rows, MEASURE);
-        assert!(text.contains("10000 /s") && !text.contains('×'), "{text}");
+        let text = table(&rows, MEASURE);
+        assert!(text.contains(" 10000 ") && !text.contains('×'), "{text}");
     }
 
     /// Etcd is fully optimised, whereas `cargo xtask` favours build speed.
     #[test]
     fn the_table_says_how_our_nodes_were_built_and_how_to_build_them_for_a_comparison() {
-        let quick = table(&[], &[], "release");
+        let quick = table(&[], "release");
         assert!(quick.contains("profile `release`"), "{quick}");
         assert!(quick.contains("--profile measure"), "{quick}");
-        let full = table(&[], &[], "measure");
+        let full = table(&[], "measure");
         assert!(full.contains("profile `measure`"), "{full}");
         assert!(!full.contains("--profile"), "{full}");
     }
