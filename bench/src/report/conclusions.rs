@@ -313,7 +313,8 @@ fn locations(ranked: &[&Group<'_>]) -> Vec<String> {
             )
         })
     };
-    Kind::ALL.into_iter().filter_map(sentence).collect()
+    let sentences = Kind::ALL.into_iter().filter_map(sentence);
+    sentences.chain(super::sites::best_leader(ranked)).collect()
 }
 
 /// How each algorithm changes from the lowest to the highest value of the swept setting.

@@ -1,8 +1,8 @@
 //! The environment of a measurement. A value that the system does not report is `unknown`.
 
-use super::model::Environment;
+use super::model::{Environment, Machine};
 use consensus_core::sorted::SortedSet;
-use std::{fs, path::Path, process::Command, thread};
+use std::{fmt, fs, path::Path, process::Command, thread};
 
 /// Placeholder for a value that the system does not report.
 pub const UNKNOWN: &str = "unknown";
@@ -24,6 +24,7 @@ impl Environment {
                 |text| text.trim().to_owned(),
             ),
             oversubscribed: busy > cores,
+            hosts: Vec::new(),
         }
     }
 
@@ -32,8 +33,15 @@ impl Environment {
     pub fn differences(&self, other: &Self) -> Vec<String> {
         let pairs = self.parts().into_iter().zip(other.parts());
         let different = pairs.filter(|(old, new)| old != new);
+        // The addresses of the hosts are part of each run's placement.
+        let replaced = self.hosts.iter().filter_map(|old| {
+            let new = other.hosts.iter().find(|new| new.name == old.name)?;
+            (old.to_string() != new.to_string())
+                .then(|| format!("host {} ({old}) and ({new})", old.name))
+        });
         different
             .map(|((what, old), (_, new))| format!("{what} {old} and {new}"))
+            .chain(replaced)
             .collect()
     }
 
@@ -57,6 +65,25 @@ impl Environment {
             ("kernel", self.kernel.clone()),
             ("oversubscribed", self.oversubscribed.to_string()),
         ]
+    }
+}
+
+/// The hardware, without the name. Memory is rounded, because it varies a little between boots.
+impl fmt::Display for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gibibytes = |bytes| format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30));
+        let parts = [
+            ("CPU", self.cpu.clone()),
+            (
+                "cores",
+                self.cores
+                    .map(|cores| super::number::counted(cores as f64, "core")),
+            ),
+            ("memory", self.memory_bytes.map(gibibytes)),
+            ("kernel", self.kernel.clone()),
+        ];
+        let parts = parts.map(|(what, text)| text.unwrap_or_else(|| format!("{what} {UNKNOWN}")));
+        f.write_str(&super::conditions::printable(&parts.join(", ")))
     }
 }
 
@@ -101,7 +128,7 @@ fn output(program: &str, arguments: &[&str], root: &Path) -> String {
 
 fn cpu() -> String {
     match fs::read_to_string("/proc/cpuinfo") {
-        Ok(text) => cpu_in(&text),
+        Ok(text) => cpu_in(&text).unwrap_or_else(|| UNKNOWN.to_owned()),
         // macOS has no `/proc`.
         Err(_) => output(
             "sysctl",
@@ -112,7 +139,8 @@ fn cpu() -> String {
 }
 
 /// Extracts the CPU name from `/proc/cpuinfo`.
-fn cpu_in(text: &str) -> String {
+#[must_use]
+pub fn cpu_in(text: &str) -> Option<String> {
     let all = |key: &str| {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         let values = fields.filter(|(name, _)| name.trim() == key);
@@ -128,7 +156,6 @@ fn cpu_in(text: &str) -> String {
     };
     let name = all("model name").or_else(numbered);
     name.or_else(|| all("Hardware"))
-        .unwrap_or_else(|| UNKNOWN.to_owned())
 }
 
 #[cfg(test)]
@@ -181,6 +208,7 @@ mod tests {
                 "processor\t: 0\nCPU implementer\t: 0x41\nCPU architecture: 8\nCPU part\t: {part}\n\n"
             )
         };
+        let cpu_in = |text: &str| cpu_in(text).unwrap_or_else(|| UNKNOWN.to_owned());
         let (small, large) = (core("0xd05"), core("0xd0b"));
         let board = "Hardware\t: BCM2835\n";
         assert_eq!(
@@ -197,6 +225,20 @@ mod tests {
         );
         assert_eq!(cpu_in(board), "BCM2835");
         assert_eq!(cpu_in(""), UNKNOWN);
+    }
+
+    #[test]
+    fn a_host_with_other_hardware_is_a_difference() {
+        let with_cores = |cores| Environment {
+            hosts: vec![Machine {
+                cores: Some(cores),
+                ..Machine::default()
+            }],
+            ..Environment::default()
+        };
+        assert!(with_cores(2).differences(&with_cores(2)).is_empty());
+        let differences = with_cores(2).differences(&with_cores(8)).concat();
+        assert!(differences.contains("2 cores") && differences.contains("8 cores"));
     }
 
     #[test]

@@ -269,6 +269,7 @@ fn environment(environment: &Environment) -> Markup {
         cores,
         kernel,
         oversubscribed,
+        hosts,
     } = environment;
     html! {
         table {
@@ -277,6 +278,7 @@ fn environment(environment: &Environment) -> Markup {
             tr { th scope="row" { "CPU" } td.text { (cpu) ", " (cores) " cores" } }
             tr { th scope="row" { "kernel" } td.text { (kernel) } }
             tr { th scope="row" { "oversubscribed" } td.text { @if *oversubscribed { "yes" } @else { "no" } } }
+            @for host in hosts { tr { th scope="row" { "host " (host.name) } td.text { (host.to_string()) } } }
         }
     }
 }

@@ -91,6 +91,16 @@ impl Report {
         }
         let unknown = unknown.join(", ");
         self.environment.oversubscribed = oversubscribed;
+        for host in environment.hosts {
+            if !self
+                .environment
+                .hosts
+                .iter()
+                .any(|known| known.name == host.name)
+            {
+                self.environment.hosts.push(host);
+            }
+        }
         self.command.push('\n');
         self.command.push_str(&other.command);
         for mut run in other.runs {

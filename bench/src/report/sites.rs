@@ -1,8 +1,10 @@
 //! Latency at each location of clients, over all repetitions of a measurement.
 
 use super::{
+    conditions::printable,
     group::Group,
     model::{Latency, Site},
+    number::micros,
 };
 
 /// The kinds of operations whose latencies are shown apart.
@@ -124,4 +126,22 @@ pub(super) fn rows<'a>(groups: &[&'a Group<'a>]) -> Vec<(&'a Group<'a>, SiteRow)
     let order: Vec<String> = rows.iter().map(|(_, row)| row.name.clone()).collect();
     rows.sort_by_key(|(_, row)| order.iter().position(|name| *name == row.name));
     rows
+}
+
+/// Names the best region for the leader of the first group that has one.
+pub(super) fn best_leader(groups: &[&Group<'_>]) -> Option<String> {
+    let mut runs = groups.iter().map(|group| group.first());
+    let (run, best) = runs.find_map(|run| Some((run, run.best_leader.as_ref()?)))?;
+    let (title, region) = (run.title(), printable(&best.region));
+    Some(match best.write_us < best.current_write_us {
+        true => format!(
+            "The best region for the leader of {title} is {region}: the round trips of a write would \
+             average {} instead of {}. List it first in --nodes-at.",
+            micros(best.write_us as f64),
+            micros(best.current_write_us as f64),
+        ),
+        false => {
+            format!("The leader of {title} is in {region}, the best region for these clients.")
+        }
+    })
 }

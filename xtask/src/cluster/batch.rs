@@ -1,7 +1,7 @@
 //! One `cluster` command line as a library call, for `study`.
 
 use super::{
-    busy_processes, environment,
+    environment_of,
     hosts::Hosts,
     measure::Job,
     measured, out, parent,
@@ -65,7 +65,7 @@ impl Batch {
 
     /// Executes the runs, and prints a line for each. `position` returns the prefix of that line.
     pub(crate) async fn run(&self, mut position: impl FnMut() -> String) -> Report {
-        let environment = environment(busy_processes(&self.plans));
+        let environment = environment_of(&self.plans, &Hosts::default());
         let (parent, hosts, mut runs) = (parent(), Hosts::default(), Vec::new());
         for plan in &self.plans {
             let job = Job {

@@ -195,6 +195,7 @@ pub(super) fn figures(
     records.breakdown().fill(&mut run.sites);
     if seen.misplaced.is_none() {
         add_predictions(plan, &mut run.sites);
+        run.best_leader = super::prediction::best_leader(plan);
     }
     if !is_fault_free {
         let progress = run.progress.insert(model::Progress::default());

@@ -231,12 +231,8 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
         ..
     } = *todo;
     let parent = parent();
-    let busy = match hosts.is_here() {
-        true => busy_processes(plans),
-        false => 1,
-    };
     // Capture this first: the source tree may change during the runs.
-    let environment = environment(busy);
+    let environment = environment_of(plans, hosts);
     let report = |runs, searches| {
         let mut report = Report::new(out::command(seed), environment.clone(), runs);
         report.searches = searches;
@@ -318,9 +314,14 @@ pub(crate) fn has_failed(run: &Run) -> bool {
     is_empty || run.check.as_ref().is_some_and(|check| !check.ok)
 }
 
-/// The nodes of the largest cluster, and the load generator.
-fn busy_processes(plans: &[Plan]) -> u32 {
-    u32::from(plans.iter().map(Plan::processes).max().unwrap_or(0)) + 1
+/// The environment of these runs, including the machines of their nodes.
+fn environment_of(plans: &[Plan], hosts: &Hosts) -> Environment {
+    let largest = plans.iter().map(Plan::processes).max();
+    let local_nodes = largest.filter(|_| hosts.is_here()).unwrap_or(0);
+    // The load generator is busy too.
+    let mut environment = environment(u32::from(local_nodes) + 1);
+    environment.hosts = hosts.machines();
+    environment
 }
 
 /// Warnings about this machine, for runs of other systems. Runs of our own nodes already include

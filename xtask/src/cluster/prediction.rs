@@ -13,6 +13,7 @@
 
 use super::{plan::Plan, sites::Site};
 use crate::variant;
+use bench::report::model::BestLeader;
 use consensus_core::{Algorithm as _, NodeId, majority};
 use std::time::Duration;
 
@@ -28,6 +29,33 @@ pub(super) struct Prediction {
 
 /// None without emulated delays, and for configurations that the model does not cover.
 pub(super) fn predict(plan: &Plan, site: &Site) -> Option<Prediction> {
+    predict_with_leader(plan, site, LEADER)
+}
+
+/// The region of the leader that minimizes the sites' mean write latency; among equals, the first.
+/// None without regions, a leader or a prediction.
+pub(super) fn best_leader(plan: &Plan) -> Option<BestLeader> {
+    if plan.name == paxos::Paxos::NAME {
+        return None;
+    }
+    let mean_write_us = |leader| {
+        let writes = plan
+            .sites
+            .iter()
+            .map(|site| Some(predict_with_leader(plan, site, leader)?.write));
+        let total: Option<Duration> = writes.sum();
+        Some(total?.checked_div(plan.sites.len() as u32)?.as_micros() as u64)
+    };
+    let regions = (1..).map(NodeId).zip(plan.links.region_names());
+    let (leader, region) = regions.min_by_key(|(node, _)| mean_write_us(*node))?;
+    let mut best = BestLeader::default();
+    best.region.clone_from(region);
+    best.write_us = mean_write_us(leader)?;
+    best.current_write_us = mean_write_us(LEADER)?;
+    Some(best)
+}
+
+fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Prediction> {
     let option = |name: &str| plan.options.get(name).map(String::as_str);
     // A thrifty proposer does not choose its quorum by distance.
     let is_covered =
@@ -56,16 +84,16 @@ pub(super) fn predict(plan: &Plan, site: &Site) -> Option<Prediction> {
             Some(Prediction { read, write })
         }
         raft::Raft::NAME | multipaxos::MultiPaxos::NAME => {
-            let commit = quorum(LEADER, "phase2")?;
+            let commit = quorum(leader, "phase2")?;
             let to_leader = match option("reads") {
-                Some("follower") => site.round_trip(nearest) + between(nearest, LEADER),
-                _ => site.round_trip(LEADER),
+                Some("follower") => site.round_trip(nearest) + between(nearest, leader),
+                _ => site.round_trip(leader),
             };
             let read = match variant::uses_lease(&plan.options) {
                 true => to_leader,
                 false => to_leader + commit,
             };
-            let write = site.round_trip(LEADER) + commit;
+            let write = site.round_trip(leader) + commit;
             Some(Prediction { read, write })
         }
         _ => None,
@@ -76,6 +104,26 @@ pub(super) fn predict(plan: &Plan, site: &Site) -> Option<Prediction> {
 mod tests {
     use super::*;
     use crate::{cluster::plan::plans, flags::ClusterFlags, variant::Defaults};
+
+    #[test]
+    fn the_best_leader_depends_on_the_clients_and_not_on_the_order_of_regions() {
+        let best = |algorithm: &'static str, line: &str| {
+            let flags = ClusterFlags::of(&format!("--regions aws5 {line}")).expect(line);
+            let best = best_leader(&plans(&flags, &[algorithm], &[], &[], 7).expect(line)[0])?;
+            Some((best.region, best.write_us, best.current_write_us))
+        };
+        assert_eq!(best("raft", ""), Some(("canada".into(), 175_200, 249_000)));
+        let reordered = "--nodes-at canada,sãopaulo,singapore,california,ireland";
+        assert_eq!(
+            best("raft", reordered),
+            Some(("canada".into(), 175_200, 175_200))
+        );
+        assert_eq!(
+            best("multipaxos", "--clients-at singapore"),
+            Some(("singapore".into(), 176_000, 312_000))
+        );
+        assert_eq!(best("paxos", "").or(best("twophase", "")), None);
+    }
 
     #[test]
     fn predictions_for_singapore_follow_from_the_matrix() {

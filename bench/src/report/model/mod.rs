@@ -79,6 +79,38 @@ pub struct Environment {
     /// Whether more busy processes shared the machine than it has cores. Then the figures compare algorithms,
     /// but do not predict results with one machine for each node.
     pub oversubscribed: bool,
+    /// The machines of the nodes. Empty if they ran on the machine that the other fields describe.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Machine>,
+}
+
+/// A remote machine. A value that it did not report is null.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Machine {
+    /// The address on which its nodes listened.
+    pub name: String,
+    /// The CPU model.
+    pub cpu: Option<String>,
+    /// The number of threads that it can run in parallel.
+    pub cores: Option<u64>,
+    /// The size of its memory.
+    pub memory_bytes: Option<u64>,
+    /// The operating system and its release.
+    pub kernel: Option<String>,
+}
+
+/// The region from which a leader would serve the clients' writes fastest, computed from the
+/// round-trip times.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BestLeader {
+    /// One of [`Run::regions`].
+    pub region: String,
+    /// The network time of a write with the leader there, as the mean over the sites.
+    pub write_us: u64,
+    /// The same with the leader on node 1.
+    pub current_write_us: u64,
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! One run: its settings and its results.
 
 use super::{
-    CheckReport, Durability, FaultReport, Floor, Latency, Load, Loop, PerOperation, Progress,
-    Setting, Site, Split, Stages, TimelinePoint, Verdict,
+    BestLeader, CheckReport, Durability, FaultReport, Floor, Latency, Load, Loop, PerOperation,
+    Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
     settings::{deserialize_split, serialize_split},
 };
 use crate::{recorder::Measured, report::missing};
@@ -119,6 +119,9 @@ pub struct Run {
     /// The region of each node, starting with node 1. Empty if the nodes have no regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<String>,
+    /// The best region for the leader. None without regions, or without a leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub best_leader: Option<BestLeader>,
     /// The locations of the clients, with the results at each. Empty if clients have no location.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<Site>,
@@ -198,6 +201,7 @@ impl Default for Run {
             floor: None,
             options: BTreeMap::new(),
             regions: Vec::new(),
+            best_leader: None,
             sites: Vec::new(),
             swept: Vec::new(),
             longest_stall_ms: None,

@@ -6,6 +6,7 @@
 //! exits when that closes.
 
 mod file;
+mod hardware;
 mod shell;
 mod ssh;
 
@@ -19,6 +20,7 @@ use crate::{
     proc::{self, Usage},
 };
 use anyhow::{Context as _, bail};
+use bench::report::model::Machine;
 use consensus_core::{
     NodeId,
     fault::{Fault, FaultFamily},
@@ -48,6 +50,7 @@ pub(crate) struct Host {
     shell: Shell,
     /// The operating system and the architecture, as `uname -sm` prints them.
     system: String,
+    machine: Machine,
     /// This command's directory on the machine. It is removed when the shell exits.
     base: String,
     program: String,
@@ -74,6 +77,7 @@ impl Hosts {
                 refusal(format!("host {}: {why}", spec.ssh))
             })?;
             crate::output::eshowln!("host {}: ready in {}", spec.ssh, host.base);
+            crate::output::eshowln!("host {}: {}", spec.ssh, host.machine);
             hosts.push(Arc::new(host));
         }
         Ok(Self(hosts))
@@ -82,6 +86,11 @@ impl Hosts {
     /// Whether nodes run on this machine.
     pub(crate) fn is_here(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The hardware of each machine.
+    pub(crate) fn machines(&self) -> Vec<Machine> {
+        self.0.iter().map(|host| host.machine.clone()).collect()
     }
 
     /// A node's machine; `None` if it runs locally.
@@ -160,6 +169,7 @@ impl Host {
         let mut host = Self {
             program: format!("{base}/program"),
             spec: spec.clone(),
+            machine: hardware::describe(&shell, spec.address.to_string()).await,
             ssh,
             shell,
             system,
