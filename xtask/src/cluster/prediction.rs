@@ -9,7 +9,7 @@
 //! | Paxos, read | c(nearest) + Q(nearest) |
 //! | log, write or read at the leader | c(leader) + Q(leader) |
 //! | log, lease read | c(leader) |
-//! | Raft, follower read | c(nearest) + round trip(nearest, leader) + Q(leader) |
+//! | Raft, follower read | c(nearest) + round trip(nearest, leader) + Q(leader), where the nearest node takes no time |
 
 use super::{plan::Plan, sites::Site};
 use crate::variant;
@@ -69,29 +69,35 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
             .links
             .round_trip(usize::from(a.0) - 1, usize::from(b.0) - 1),
     };
-    let quorum = |node: NodeId, phase: &str| {
+    let quorum = |node: NodeId, phase: &str, confirmed: Option<NodeId>| {
         let size = option(phase).and_then(|size| size.parse().ok());
         let size: usize = size.unwrap_or_else(|| majority(plan.nodes.into()));
-        let mut times: Vec<_> = (1..=plan.nodes).map(|n| between(node, NodeId(n))).collect();
+        let wait = |peer| match confirmed == Some(peer) {
+            true => Duration::ZERO,
+            false => between(node, peer),
+        };
+        let mut times: Vec<_> = (1..=plan.nodes).map(NodeId).map(wait).collect();
         times.sort_unstable();
         times.get(size.checked_sub(1)?).copied()
     };
     let nearest = site.nearest();
     match plan.name.as_str() {
         paxos::Paxos::NAME => {
-            let read = site.round_trip(nearest) + quorum(nearest, "phase1")?;
-            let write = read + quorum(nearest, "phase2")?;
+            let read = site.round_trip(nearest) + quorum(nearest, "phase1", None)?;
+            let write = read + quorum(nearest, "phase2", None)?;
             Some(Prediction { read, write })
         }
         raft::Raft::NAME | multipaxos::MultiPaxos::NAME => {
-            let commit = quorum(leader, "phase2")?;
+            let commit = quorum(leader, "phase2", None)?;
+            // A follower's request counts towards the quorum that confirms its read.
+            let asker = (option("reads") == Some("follower")).then_some(nearest);
             let to_leader = match option("reads") {
                 Some("follower") => site.round_trip(nearest) + between(nearest, leader),
                 _ => site.round_trip(leader),
             };
             let read = match variant::uses_lease(&plan.options) {
                 true => to_leader,
-                false => to_leader + commit,
+                false => to_leader + quorum(leader, "phase2", asker)?,
             };
             let write = site.round_trip(leader) + commit;
             Some(Prediction { read, write })
@@ -134,7 +140,7 @@ mod tests {
             ("paxos:phase1=4+phase2=2", Some((206, 379))),
             ("raft", Some((312, 312))),
             ("raft:reads=lease", Some((176, 312))),
-            ("raft:reads=follower", Some((312, 312))),
+            ("raft:reads=follower", Some((248, 312))),
             ("multipaxos:phase1=4+phase2=2", Some((248, 248))),
             ("twophase", None),
         ] {
