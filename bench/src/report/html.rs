@@ -2,6 +2,7 @@
 
 mod comparison;
 mod grid;
+mod numbers;
 mod tables;
 mod terms;
 
@@ -17,7 +18,7 @@ use super::{
     model::{Environment, Report, Setting},
     number::grouped,
     search::found,
-    study::Experiment,
+    study::{Answer, Experiment, LEGEND},
     sweep::{self, Sweep},
     table::{called, concerned},
 };
@@ -58,8 +59,8 @@ impl Report {
         parts.push(part("Environment", environment(&self.environment)));
         document(
             "Cluster report",
-            &self.command,
             &html! {
+                pre { code { (self.command) } }
                 @for (title, content) in parts { @if let Some(content) = content { h2 { (title) } (content) } }
             },
         )
@@ -70,25 +71,45 @@ impl Report {
 #[inline]
 pub(super) fn study(command: &str, sections: &[Experiment]) -> String {
     let mut terms = Terms::default();
+    let answers: Vec<_> = sections.iter().map(Experiment::answer).collect();
     document(
         "Study",
-        command,
         &html! {
-            nav aria-label="Questions" {
-                @for section in sections { a href={ "#" (section.name) } { (section.title) } }
-            }
-            @for section in sections { (study_section(section, &mut terms)) }
-            @if let Some(first) = sections.first() {
-                h2 { "Environment" }
-                (environment(&first.report.environment))
-            }
+            ul.answers { @for (section, answer) in sections.iter().zip(&answers) { li {
+                a href={ "#" (section.name) } { (section.title) } " "
+                @if let Some(answer) = answer { span { (answer.text) } }
+            } } }
+            @if answers.iter().any(Option::is_some) { p.faint { (LEGEND) } }
+            div.questions { @for (section, answer) in sections.iter().zip(&answers) {
+                (study_section(section, answer.as_ref(), &mut terms))
+            } }
+            h2 { "Environment" }
+            pre { code { (command) } }
+            @if let Some(first) = sections.first() { (environment(&first.report.environment)) }
         },
     )
 }
 
-/// Renders one section of a study, starting with the conclusions and the main chart.
+/// The chart of an answer. It is a table with bars, so that its labels wrap on any screen.
+fn bars(answer: &Answer<'_>) -> Markup {
+    html! { table.bars {
+        thead { tr {
+            th scope="col" { "algorithm" }
+            @for column in &answer.columns { th scope="col" { (column.title) } }
+        } }
+        tbody { @for (index, run) in answer.rows.iter().enumerate() { tr {
+            th scope="row" { (grid::breakable(&run.title())) }
+            @for column in &answer.columns {
+                @let cell = &column.cells[index];
+                td { (cell.text) (grid::bar(run, cell.share)) }
+            }
+        } } }
+    } }
+}
+
+/// Renders one section of a study: the question and its chart, with everything else folded away.
 #[inline]
-fn study_section(section: &Experiment, terms: &mut Terms) -> Markup {
+fn study_section(section: &Experiment, answer: Option<&Answer<'_>>, terms: &mut Terms) -> Markup {
     let report = &section.report;
     let groups = groups(report);
     let sweep = Sweep::of(&groups);
@@ -121,11 +142,12 @@ fn study_section(section: &Experiment, terms: &mut Terms) -> Markup {
     html! {
         article id=(section.name) {
             h2 { (section.title) }
-            p { (section.question) }
-            (conclusions(report, &groups))
-            (list(&main))
-            details {
-                summary { "Costs, warnings and commands" }
+            p.faint { (section.question) }
+            @if let Some(answer) = answer { (bars(answer)) }
+            details open[answer.is_none()] {
+                summary { "All results, costs, warnings and commands" }
+                (conclusions(report, &groups))
+                (list(&main))
                 (list(&more))
                 pre { code { (report.command) } }
             }
@@ -133,7 +155,7 @@ fn study_section(section: &Experiment, terms: &mut Terms) -> Markup {
     }
 }
 
-fn document(title: &str, command: &str, content: &Markup) -> String {
+fn document(title: &str, content: &Markup) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -145,12 +167,11 @@ fn document(title: &str, command: &str, content: &Markup) -> String {
             }
             body { main {
                 h1 { (title) }
-                pre { code { (command) } }
                 (content)
             } }
         }
     };
-    page.into_string()
+    numbers::keep_whole(&page.into_string())
 }
 
 fn conclusions(report: &Report, groups: &[Group<'_>]) -> Markup {

@@ -1,5 +1,12 @@
 //! A study: several reports, each on one question, rendered as one page, text or JSON document.
 
+mod answer;
+mod measure;
+#[cfg(test)]
+mod tests;
+
+pub(super) use answer::{Answer, LEGEND};
+
 #[allow(deprecated)]
 pub use crate::compat::render::study::{Section, page, render, to_json};
 
@@ -9,6 +16,28 @@ use super::{
     table,
 };
 use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The kind of a question, which selects the figures of its short answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Topic {
+    /// Writes per second, in a sweep of clients.
+    Throughput,
+    /// The latency of writes and reads.
+    Latency,
+    /// Goodput, retries and fairness, in a sweep of proposers.
+    Contention,
+    /// Outages and the time in doubt after kills.
+    Failover {
+        /// The time after which a killed node was restarted.
+        downtime_ms: u64,
+    },
+    /// Latency at the clients' sites.
+    Regions,
+    /// Writes per second, in a sweep of nodes.
+    Size,
+}
 
 /// One question and the measurements that answer it.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -22,6 +51,9 @@ pub struct Experiment {
     pub question: String,
     /// The measurements.
     pub report: Report,
+    /// Without a topic there is no short answer, and the whole report is shown.
+    #[serde(skip)]
+    pub topic: Option<Topic>,
 }
 
 impl Experiment {
@@ -33,7 +65,12 @@ impl Experiment {
             title: title.to_owned(),
             question: question.to_owned(),
             report,
+            topic: None,
         }
+    }
+
+    pub(super) fn answer(&self) -> Option<Answer<'_>> {
+        Some(Answer::new(self.topic?, &self.report))
     }
 }
 
@@ -61,42 +98,54 @@ impl<'a> Study<'a> {
         html::study(self.command, self.experiments)
     }
 
-    /// The text for a terminal: the title, question, conclusions and tables of each section.
+    /// The text for a terminal: all answers, then each question with its figures.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let text = |section: &Experiment| {
-            let (question, tables) = (
-                table::wrapped(&section.question, ""),
-                section.report.to_text(),
-            );
-            format!("== {} ==\n{question}\n{tables}", section.title)
-        };
-        self.experiments
-            .iter()
-            .map(text)
-            .collect::<Vec<_>>()
-            .join("\n")
+        let (mut answers, mut parts) = (String::new(), Vec::new());
+        for experiment in self.experiments {
+            let title = &experiment.title;
+            let figures = match experiment.answer() {
+                Some(answer) => {
+                    answers.push_str(&table::wrapped(&format!("{title}. {}", answer.text), "- "));
+                    figures(&answer)
+                }
+                None => experiment.report.to_text(),
+            };
+            let question = table::wrapped(&experiment.question, "");
+            parts.push(format!("== {title} ==\n{question}\n{figures}"));
+        }
+        if !answers.is_empty() {
+            parts.insert(0, answers + &table::wrapped(LEGEND, ""));
+        }
+        parts.join("\n")
     }
 
     /// The study as indented JSON, with a final newline. `conclusions` has those of all sections, each
-    /// after the title of its section; `studies` has the sections.
+    /// after the title of its section; `studies` has the sections, and `answers` their short answers
+    /// by name.
     #[must_use]
     #[inline]
     pub fn to_json(&self) -> String {
         #[derive(Serialize)]
         struct Document<'a> {
             conclusions: Vec<String>,
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            answers: BTreeMap<&'a str, String>,
             schema: u32,
             command: &'a str,
             studies: Vec<Concluded<'a, Experiment>>,
         }
         let mut study = Document {
             conclusions: Vec::new(),
+            answers: BTreeMap::new(),
             schema: SCHEMA,
             command: self.command,
             studies: Vec::new(),
         };
         for section in self.experiments {
+            if let Some(answer) = section.answer() {
+                study.answers.insert(&section.name, answer.text);
+            }
             let conclusions = section.report.conclusions();
             let titled = conclusions
                 .iter()
@@ -109,6 +158,23 @@ impl<'a> Study<'a> {
         }
         serde_json::to_string_pretty(&study).expect("all keys are strings") + "\n"
     }
+}
+
+/// The figures of an answer as a table for a terminal.
+fn figures(answer: &Answer<'_>) -> String {
+    let titles = answer
+        .columns
+        .iter()
+        .map(|column| column.title.replace(", ", ",\n").replace(" with", "\nwith"));
+    let header = ["algorithm".to_owned()].into_iter().chain(titles);
+    let rows = answer.rows.iter().enumerate().map(|(index, run)| {
+        let cells = answer
+            .columns
+            .iter()
+            .map(|column| column.cells[index].text.clone());
+        [run.title()].into_iter().chain(cells).collect()
+    });
+    table::table_of(header.collect(), 1, rows.collect())
 }
 
 /// A JSON object that opens with `conclusions`. They are computed, so readers ignore them.

@@ -1,56 +1,95 @@
-//! One `cluster` command line as a library call, for `study`.
+//! `cluster` command lines as a library call, for `study`.
 
 use super::{
     environment_of,
-    hosts::Hosts,
+    hosts::{Hosts, Spec},
     measure::Job,
     measured, out, parent,
     plan::{self, Plan},
+    prediction,
 };
 use crate::{
     algorithms::Catalogue,
     exit_status::{one_line, refusal},
     flags::ClusterFlags,
     output::eshowln,
+    quoted::quoted,
     variant::Defaults,
 };
 use bench::report::model::Report;
+use consensus_core::Algorithm as _;
 use std::time::Duration;
 
-/// The planned runs of a command line: on this machine, and without baselines.
+/// The planned runs of one report, without baselines.
 pub(crate) struct Batch {
-    command: String,
+    /// One line for each `cluster` command.
+    pub(crate) command: String,
     plans: Vec<Plan>,
     catalogue: Catalogue,
 }
 
 impl Batch {
-    /// Plans the runs of `cargo xtask cluster FLAGS`.
+    /// Plans the runs of `cargo xtask cluster` for each list of arguments.
     ///
     /// # Errors
-    /// A refusal if the flags are invalid, or nodes cannot store their logs.
-    pub(crate) fn new(flags: &str, seed: u64, catalogue: Catalogue) -> anyhow::Result<Self> {
-        let command = format!("cargo xtask cluster {flags} --seed {seed}");
-        let flags = ClusterFlags::of(flags).map_err(|error| refusal(error.to_string()))?;
-        let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
-        let mut plans = plan::plans(&flags, &variants, &[], &[], seed)?;
-        plan::validate(&mut plans, &flags, catalogue)?;
+    /// A refusal if the arguments are invalid.
+    pub(crate) fn new(
+        commands: &[Vec<String>],
+        hosts: &[Spec],
+        seed: u64,
+        catalogue: Catalogue,
+    ) -> anyhow::Result<Self> {
+        let (mut lines, mut plans) = (Vec::new(), Vec::new());
+        for arguments in commands {
+            let words: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
+            lines.push(format!(
+                "cargo xtask cluster {} --seed {seed}",
+                words.join(" ")
+            ));
+            let flags = parse(arguments)?;
+            let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
+            let mut planned = plan::plans(&flags, &variants, &[], hosts, seed)?;
+            plan::validate(&mut planned, &flags, catalogue)?;
+            plans.extend(planned);
+        }
+        // Interleave the repetitions of different commands too.
+        plans.sort_by_key(|plan| plan.repetition);
         for plan in &mut plans {
             plan.idles = false;
         }
         Ok(Self {
-            command,
+            command: lines.join("\n"),
             plans,
             catalogue,
         })
     }
 
-    /// Checks that nodes can store their logs on this machine.
+    /// The regions of `--regions` and `--nodes-at` among `arguments`, as items of a new `--nodes-at`
+    /// that starts with the best region for a leader.
+    ///
+    /// # Errors
+    /// A refusal if the regions are invalid.
+    pub(crate) fn best_region_first(arguments: &[String]) -> anyhow::Result<Vec<String>> {
+        let flags = parse(arguments)?;
+        let plan = &plan::plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
+        let names = plan.links.region_names();
+        let mut items: Vec<_> = match &flags.nodes_at {
+            Some(list) => list.split(',').map(str::to_owned).collect(),
+            // A name also matches without its punctuation.
+            None => names.iter().map(|name| name.replace(',', "")).collect(),
+        };
+        let best = prediction::best_leader(plan).map(|best| best.region);
+        let index = names.iter().position(|name| Some(name) == best.as_ref());
+        items[..=index.unwrap_or(0)].rotate_right(1);
+        Ok(items)
+    }
+
+    /// Checks that this machine can store the nodes' files, and without `hosts` their logs.
     ///
     /// # Errors
     /// A refusal that names the remedy.
-    pub(crate) fn check_disk() -> anyhow::Result<()> {
-        out::try_out(&parent(), true)
+    pub(crate) fn check_disk(hosts: &[Spec]) -> anyhow::Result<()> {
+        out::try_out(&parent(), hosts.is_empty())
     }
 
     /// The number of runs.
@@ -64,14 +103,14 @@ impl Batch {
     }
 
     /// Executes the runs, and prints a line for each. `position` returns the prefix of that line.
-    pub(crate) async fn run(&self, mut position: impl FnMut() -> String) -> Report {
-        let environment = environment_of(&self.plans, &Hosts::default());
-        let (parent, hosts, mut runs) = (parent(), Hosts::default(), Vec::new());
+    pub(crate) async fn run(&self, hosts: &Hosts, mut position: impl FnMut() -> String) -> Report {
+        let environment = environment_of(&self.plans, hosts);
+        let (parent, mut runs) = (parent(), Vec::new());
         for plan in &self.plans {
             let job = Job {
                 plan,
                 catalogue: self.catalogue,
-                hosts: &hosts,
+                hosts,
                 parent: &parent,
             };
             let (run, error) = measured(&job).await;
@@ -88,4 +127,9 @@ impl Batch {
         }
         Report::new(self.command.clone(), environment, runs)
     }
+}
+
+fn parse(arguments: &[String]) -> anyhow::Result<ClusterFlags> {
+    ClusterFlags::from_arguments(arguments.iter().map(String::as_str))
+        .map_err(|error| refusal(error.to_string()))
 }

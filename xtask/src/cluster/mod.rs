@@ -53,7 +53,7 @@ pub(crate) use out::{
     command as seeded_command, command_line, make, parent, root, target, tree_in_use,
 };
 
-use hosts::{Hosts, OpenShells};
+pub(crate) use hosts::{Hosts, OpenShells, Spec as HostSpec, read as read_hosts};
 use lower_bound::SyncProbe;
 pub(crate) use lower_bound::disk_bandwidth;
 use measure::Job;

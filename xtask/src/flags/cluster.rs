@@ -238,9 +238,19 @@ impl ClusterFlags {
     /// # Errors
     /// Clap's error.
     pub(crate) fn of(line: &str) -> Result<Self, clap::Error> {
+        Self::from_arguments(line.split_whitespace())
+    }
+
+    /// Parses the arguments after `cluster`, which may contain spaces.
+    ///
+    /// # Errors
+    /// Clap's error.
+    pub(crate) fn from_arguments<'a>(
+        arguments: impl Iterator<Item = &'a str>,
+    ) -> Result<Self, clap::Error> {
         let name = std::iter::once("cluster");
         let matches = Self::augment_args(clap::Command::new("cluster"))
-            .try_get_matches_from(name.chain(line.split_whitespace()))?;
+            .try_get_matches_from(name.chain(arguments))?;
         Self::from_arg_matches(&matches)
     }
 }

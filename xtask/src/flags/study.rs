@@ -7,9 +7,9 @@ use std::path::PathBuf;
 /// Answers prepared questions with measurements on real nodes, and writes one page.
 ///
 /// Each study is a `cluster` command, which the page shows so that you can adapt it. All six take
-/// about ten minutes on two cores.
+/// about a quarter of an hour.
 ///
-/// Conclusions and tables go to standard output, progress and the path of the page to standard
+/// Answers and their figures go to standard output, progress and the path of the page to standard
 /// error. Exit status: 0 on success; 1 if a run failed or its check found a violation; 2 for bad
 /// arguments.
 #[derive(Args, Clone, Debug)]
@@ -22,6 +22,43 @@ pub(crate) struct StudyFlags {
         value_delimiter = ','
     )]
     pub(crate) names: Vec<Study>,
+
+    /// Algorithms to compare, in this order, or `all`. A name selects the variants that each study
+    /// has prepared; a name with options, such as `raft:reads=lease`, selects exactly that variant
+    #[arg(long, value_name = "LIST", default_value = "all")]
+    pub(crate) algorithm: String,
+
+    /// Run the nodes over ssh on these machines, as `cluster --hosts` does
+    #[arg(long, value_name = "FILE")]
+    pub(crate) hosts: Option<PathBuf>,
+
+    /// The ssh command for `--hosts`, including any options
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "ssh",
+        requires = "hosts"
+    )]
+    pub(crate) ssh: String,
+
+    /// Round-trip times for the study `regions`, as for `cluster --regions` [default: `aws5`, or the
+    /// real distances between `--hosts`]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) regions: Option<PathBuf>,
+
+    /// The regions that get a node. The study moves the best one for a leader to the front
+    #[arg(long, value_name = "LIST")]
+    pub(crate) nodes_at: Option<String>,
+
+    /// How long a client waits for a response [default: 2000 in `contention`, otherwise as for
+    /// `cluster`]
+    #[arg(long, value_name = "MS", value_parser = value::milliseconds)]
+    pub(crate) timeout: Option<u64>,
+
+    /// Multiply each study's measurement time by this factor
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "duration",
+          value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(crate) duration_factor: u32,
 
     /// Measurement time per run; overrides each study's default
     #[arg(long, value_name = "SECS", value_parser = value::some_seconds)]
@@ -54,9 +91,9 @@ pub(crate) enum Study {
     Latency,
     /// Goodput and livelock when proposers at several nodes write one key
     Contention,
-    /// The outage after the leader is killed
+    /// Outages and transactions in doubt after the leader is killed
     Failover,
-    /// Latency in each of five regions
+    /// Latency in each region
     Regions,
     /// The cost of 3, 5 and 7 nodes
     Size,

@@ -4,11 +4,12 @@ mod questions;
 
 use crate::{
     algorithms::Catalogue,
-    cluster::{self, Batch, ReportDir},
-    exit_status::{DONE, FAILED},
+    cluster::{self, Batch, HostSpec, Hosts, OpenShells, ReportDir},
+    exit_status::{DONE, FAILED, refusal},
     flags::StudyFlags,
     interrupt,
     output::{eshowln, show},
+    variant::Defaults,
 };
 use bench::report::{
     self,
@@ -24,38 +25,61 @@ const JSON: &str = "study.json";
 pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
     // Keep the seed short enough to retype.
     let seed = flags.seed.unwrap_or_else(|| rand::random::<u32>().into());
-    let batches = plan(flags, seed, catalogue)?;
+    let specs = flags.hosts.as_deref().map(cluster::read_hosts);
+    let specs = specs.transpose()?.unwrap_or_default();
+    let batches = plan(flags, &specs, seed, catalogue)?;
     let signals = interrupt::Handler::install()?;
-    Batch::check_disk()?;
+    Batch::check_disk(&specs)?;
     let directory = match &flags.out {
         Some(given) => ReportDir::given(given)?,
         None => ReportDir::new()?,
     };
     eshowln!("seed {seed}");
-    signals.run(run(
-        &batches,
-        &cluster::seeded_command(seed),
-        &directory.path,
-        flags.json,
-    ))
+    let shells = OpenShells::default();
+    let work = async {
+        let hosts = Hosts::open(&specs, &flags.ssh, &shells).await?;
+        let command = cluster::seeded_command(seed);
+        run(&batches, &hosts, &command, &directory.path, flags.json).await
+    };
+    // The shells remove directories and processes on other machines, after a Ctrl-C too.
+    signals.run_then(work, shells.clone().ended())
 }
 
 /// Plans all runs first, so that a mistake does not surface after minutes of measuring.
 fn plan(
     flags: &StudyFlags,
+    hosts: &[HostSpec],
     seed: u64,
     catalogue: Catalogue,
 ) -> anyhow::Result<Vec<(&'static Question, Batch)>> {
     let is_asked = |q: &&Question| flags.names.is_empty() || flags.names.contains(&q.study);
-    let planned = QUESTIONS.iter().filter(is_asked).map(|question| {
-        let batch = Batch::new(&question.cluster_flags(flags), seed, catalogue)?;
-        Ok((question, batch))
-    });
-    planned.collect()
+    let selected = catalogue.variants(&flags.algorithm, Defaults::Keep)?;
+    let (mut batches, mut skipped) = (Vec::new(), Vec::new());
+    for question in QUESTIONS.iter().filter(is_asked) {
+        match &question.commands(flags, &selected, hosts.len())?[..] {
+            [] => skipped.push(question.name),
+            commands => batches.push((question, Batch::new(commands, hosts, seed, catalogue)?)),
+        }
+    }
+    let note = format!(
+        "`{}` has no rows for --algorithm {}",
+        skipped.join(","),
+        flags.algorithm
+    );
+    if batches.is_empty() {
+        return Err(refusal(format!(
+            "{note}; choose another study or algorithm"
+        )));
+    }
+    if !skipped.is_empty() {
+        eshowln!("{note}, and is left out");
+    }
+    Ok(batches)
 }
 
 async fn run(
     batches: &[(&Question, Batch)],
+    hosts: &Hosts,
     command: &str,
     directory: &Path,
     json: bool,
@@ -71,13 +95,10 @@ async fn run(
             let elapsed = began.elapsed().as_secs();
             format!("[{finished}/{total}, {}:{:02}]", elapsed / 60, elapsed % 60)
         };
-        let report = batch.run(position).await;
-        sections.push(Experiment::new(
-            question.name,
-            question.title,
-            question.text,
-            report,
-        ));
+        let report = batch.run(hosts, position).await;
+        let mut section = Experiment::new(question.name, question.title, question.text, report);
+        section.topic = Some(question.topic());
+        sections.push(section);
         // After each section, so that an interrupted study keeps its results.
         written = write(command, &sections, directory);
         if written.is_err() {
@@ -132,7 +153,9 @@ mod tests {
         let Command::Study(flags) = Arguments::parse_from(words).command else {
             unreachable!("the command is `study`");
         };
-        plan(&flags, 7, Catalogue::of::<Shipped>()).expect("every study can be run")
+        let hosts = flags.hosts.as_deref().map(cluster::read_hosts).transpose();
+        let hosts = hosts.expect("they are addresses").unwrap_or_default();
+        plan(&flags, &hosts, 7, Catalogue::of::<Shipped>()).expect("every study can be run")
     }
 
     #[test]
@@ -148,11 +171,49 @@ mod tests {
         }
     }
 
+    #[test]
+    fn flags_reach_the_cluster_commands() {
+        for (line, expected) in [
+            (
+                "latency --algorithm 3pc,raft,raft:reads=lease,paxos:thrifty",
+                "--algorithm threephase:mode=quorum,raft,raft:reads=lease,paxos:thrifty=on ",
+            ),
+            ("contention --timeout 8s", " --timeout=8000ms "),
+            ("size --duration-factor 2", " --duration 2.5 "),
+            ("regions", "--nodes-at=canada,ireland,california,"),
+            (
+                "regions --nodes-at singapore,ireland,ireland",
+                "--nodes-at=ireland,singapore,ireland --clients=12",
+            ),
+            ("regions --hosts 127.0.0.1,127.0.0.2", " --clients-at all "),
+        ] {
+            let command = &planned(line)[0].1.command;
+            assert!(command.contains(expected), "{command}");
+        }
+        assert_eq!(
+            planned("--hosts 127.0.0.1,127.0.0.2").len(),
+            QUESTIONS.len()
+        );
+        assert_eq!(planned("--algorithm 2pc").len(), QUESTIONS.len() - 1);
+    }
+
+    #[test]
+    fn failover_has_ten_kills_also_of_a_replicated_coordinator() {
+        let command = &planned("failover")[0].1.command;
+        assert!(command.contains("--coordinator replicated"), "{command}");
+        for line in command.lines() {
+            assert!(
+                line.matches("kill:").count() == 5 && line.contains("--repeat 2"),
+                "{line}"
+            );
+        }
+    }
+
     /// Allows a second for each run to start and stop its nodes.
     #[test]
-    fn all_studies_are_planned_to_fit_into_twelve_minutes() {
+    fn all_studies_are_planned_to_fit_into_fifteen_minutes() {
         let time = |batch: &Batch| batch.load_time() + Duration::from_secs(batch.runs() as u64);
         let total: Duration = planned("").iter().map(|(_, batch)| time(batch)).sum();
-        assert!(total < Duration::from_secs(11 * 60), "{total:?}");
+        assert!(total < Duration::from_secs(14 * 60), "{total:?}");
     }
 }

@@ -1,6 +1,11 @@
-//! The prepared questions, and the `cluster` flags that answer them.
+//! The prepared questions, and the `cluster` commands that answer them.
 
-use crate::flags::{Study, StudyFlags};
+use crate::{
+    cluster::Batch,
+    flags::{Study, StudyFlags},
+    variant::Variant,
+};
+use bench::{algorithms::NAMES, report::study::Topic};
 
 /// One section of the page.
 pub(super) struct Question {
@@ -9,7 +14,8 @@ pub(super) struct Question {
     pub(super) name: &'static str,
     pub(super) title: &'static str,
     pub(super) text: &'static str,
-    algorithms: &'static str,
+    /// The rows of this repository's algorithms. The first row of each represents it in the answer.
+    variants: &'static str,
     /// Further flags of `cluster`.
     flags: &'static str,
     warmup_s: f64,
@@ -19,17 +25,22 @@ pub(super) struct Question {
 
 /// Three-phase commit runs in quorum mode, the only one that is safe on a real network.
 const ALL_FIVE: &str = "paxos,multipaxos,raft,twophase,threephase:mode=quorum";
+/// Every node may coordinate.
+const CONTENDERS: &str = "paxos,paxos:backoff=none,multipaxos,raft,twophase:coordinator=any,\
+                          twophase:coordinator=any+locks=wait_die,\
+                          twophase:backoff=none+coordinator=any,\
+                          threephase:coordinator=any+mode=quorum";
+/// Eight clients queue for one key, so their default timeout is longer.
+const CONTENTION_TIMEOUT_MS: u64 = 2_000;
 
-/// The rows of `contention` after the back-off policies of Paxos. Every node may coordinate.
-macro_rules! other_contenders {
-    () => {
-        "multipaxos,raft,twophase:coordinator=any,twophase:coordinator=any+locks=wait_die,\
-         threephase:coordinator=any+mode=quorum"
-    };
-}
-
-/// The share of the measured time after which `failover` kills the leader.
-const KILL_AT: f64 = 0.25;
+/// The time of the first kill in `failover`, unless the run is very short.
+const FIRST_KILL_MS: u64 = 250;
+/// How long a killed node stays down.
+const DOWNTIME_MS: u64 = 1_500;
+/// The time between two kills, in which the node must also catch up.
+const KILL_INTERVAL_MS: u64 = 3_000;
+/// Clients in each region.
+const CLIENTS_PER_SITE: usize = 4;
 
 /// All sections, in the order of the page.
 pub(super) const QUESTIONS: [Question; 7] = [
@@ -38,11 +49,11 @@ pub(super) const QUESTIONS: [Question; 7] = [
         name: "throughput",
         title: "Throughput",
         text: "How many durable writes per second do three nodes complete as clients are added?",
-        algorithms: ALL_FIVE,
+        variants: ALL_FIVE,
         flags: "--clients 8,64,256",
         warmup_s: 0.5,
-        duration_s: 1.25,
-        repeat: 3,
+        duration_s: 0.75,
+        repeat: 5,
     },
     Question {
         study: Study::Latency,
@@ -50,24 +61,22 @@ pub(super) const QUESTIONS: [Question; 7] = [
         title: "Commit latency",
         text: "How long does a single client wait for a write, and for a read, on three otherwise \
                idle nodes? Transactions only write.",
-        algorithms: "paxos,multipaxos,multipaxos:reads=lease,raft,raft:reads=lease,twophase,\
-                     threephase:mode=quorum",
+        variants: "paxos,multipaxos,multipaxos:reads=lease,raft,raft:reads=lease,twophase,\
+                   threephase:mode=quorum",
         flags: "--clients 1 --keys 1000 --read-ratio 0.5",
         warmup_s: 0.25,
-        duration_s: 1.0,
-        repeat: 3,
+        duration_s: 0.5,
+        repeat: 5,
     },
     Question {
         study: Study::Contention,
         name: "contention",
-        title: "Contention on loopback",
+        title: "Contention",
         text: "Eight clients write the same key, through 1 to 8 of nine nodes. Which algorithms keep \
-               making progress? Plain paxos backs off exponentially.",
-        algorithms: concat!(
-            "paxos:backoff=none,paxos:backoff=uniform,paxos,",
-            other_contenders!()
-        ),
-        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8 --timeout 2s",
+               making progress? Lost ballots and aborted transactions back off, except with \
+               backoff=none.",
+        variants: CONTENDERS,
+        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8",
         warmup_s: 0.5,
         duration_s: 2.5,
         repeat: 1,
@@ -76,15 +85,10 @@ pub(super) const QUESTIONS: [Question; 7] = [
         study: Study::Contention,
         name: "contention-delayed",
         title: "Contention over delayed links",
-        text: "The same load with a round trip of 10 ms between nodes. Clients pay it too when they \
-               call another node than their own. Two rows scale the back-off to that delay, as the \
-               simulator does; plain paxos keeps its default of 1 to 128 ms.",
-        algorithms: concat!(
-            "paxos:backoff=none,paxos:backoff=uniform+backoff_max=80ms,paxos,",
-            "paxos:backoff_base=5ms+backoff_max=320ms,",
-            other_contenders!()
-        ),
-        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8 --timeout 2s --link delay=5ms",
+        text: "The same load with 10 ms added to the round trip between nodes. Clients pay it too \
+               when they call another node than their own.",
+        variants: CONTENDERS,
+        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8 --link delay=5ms",
         warmup_s: 0.5,
         duration_s: 2.5,
         repeat: 1,
@@ -93,22 +97,27 @@ pub(super) const QUESTIONS: [Question; 7] = [
         study: Study::Failover,
         name: "failover",
         title: "Failover",
-        text: "The leader, the coordinator, or the Paxos node that clients call is killed, and is \
-               restarted two seconds later. How long do clients go without service?",
-        algorithms: ALL_FIVE,
-        flags: "--clients 16 --keys 1000",
+        text: "The leader, the coordinator, or the Paxos node that clients call is killed repeatedly. \
+               How long do clients go without service, and how long do transactions in doubt keep \
+               their locks? An unreplicated coordinator is also a participant, so new transactions \
+               wait for its restart.",
+        // With its default timeouts, three-phase commit would not notice the failure before the
+        // restart. These take about as long as an election of the logs.
+        variants: "paxos,multipaxos,raft,twophase,threephase:bound=40ms+mode=quorum+votes=150ms",
+        // The delay keeps some transactions prepared at every moment.
+        flags: "--clients 16 --keys 1000 --read-ratio 0.5 --link delay=2ms",
         warmup_s: 0.5,
-        duration_s: 5.0,
+        duration_s: 15.0,
         repeat: 2,
     },
     Question {
         study: Study::Regions,
         name: "regions",
         title: "Regions",
-        text: "Five nodes in five AWS regions, with clients in each and the leader in Ireland. What \
-               latency does each region see for reads and for writes?",
-        algorithms: "paxos,multipaxos,raft,raft:reads=lease,raft:reads=follower",
-        flags: "--regions aws5 --clients 20 --keys 500 --read-ratio 0.5",
+        text: "Each node has its own clients. What latency do they see for reads and for writes? \
+               Among emulated regions, the leader is in the best one for writes.",
+        variants: "paxos,multipaxos,raft,raft:reads=lease,raft:reads=follower",
+        flags: "--keys 500 --read-ratio 0.5",
         warmup_s: 1.5,
         duration_s: 5.0,
         repeat: 1,
@@ -118,7 +127,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         name: "size",
         title: "Cluster size",
         text: "What do five and seven nodes cost, compared with three?",
-        algorithms: ALL_FIVE,
+        variants: ALL_FIVE,
         flags: "--nodes 3,5,7",
         warmup_s: 0.5,
         duration_s: 1.25,
@@ -127,20 +136,126 @@ pub(super) const QUESTIONS: [Question; 7] = [
 ];
 
 impl Question {
-    /// The flags of `cluster` that answer the question.
-    pub(super) fn cluster_flags(&self, study: &StudyFlags) -> String {
-        let duration = study.duration.unwrap_or(self.duration_s);
-        let mut flags = format!(
-            "--algorithm {} {} --warmup {} --duration {duration} --repeat {}",
-            self.algorithms,
+    /// The figures that answer it.
+    pub(super) const fn topic(&self) -> Topic {
+        match self.study {
+            Study::Throughput => Topic::Throughput,
+            Study::Latency => Topic::Latency,
+            Study::Contention => Topic::Contention,
+            Study::Failover => Topic::Failover {
+                downtime_ms: DOWNTIME_MS,
+            },
+            Study::Regions => Topic::Regions,
+            Study::Size => Topic::Size,
+        }
+    }
+
+    /// The arguments of the `cluster` commands that answer the question on this many `hosts`. Empty
+    /// if it applies to none of the `selected` algorithms.
+    ///
+    /// # Errors
+    /// A refusal if the regions are invalid.
+    pub(super) fn commands(
+        &self,
+        study: &StudyFlags,
+        selected: &[Variant],
+        hosts: usize,
+    ) -> anyhow::Result<Vec<Vec<String>>> {
+        let rows = self.rows(selected);
+        if rows.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut heads = vec![vec!["--algorithm".to_owned(), rows.join(",")]];
+        if self.study == Study::Failover && rows.iter().any(|row| row == "twophase") {
+            heads.push(words("--algorithm twophase --coordinator replicated"));
+        }
+        let common = self.arguments(study, hosts)?;
+        Ok(heads
+            .into_iter()
+            .map(|head| [head, common.clone()].concat())
+            .collect())
+    }
+
+    /// The prepared rows of each selected algorithm. One with options, or one that another crate
+    /// registered, is its own row.
+    fn rows(&self, selected: &[Variant]) -> Vec<String> {
+        let mut rows = Vec::new();
+        for variant in selected {
+            let name = variant.to_string();
+            let prepared = self.variants.split(',');
+            let prepared = prepared.filter(|row| row.split(':').next() == Some(name.as_str()));
+            let own = Some(name.as_str()).filter(|name| !NAMES.contains(name));
+            for row in prepared.chain(own).map(str::to_owned) {
+                if !rows.contains(&row) {
+                    rows.push(row);
+                }
+            }
+        }
+        rows
+    }
+
+    fn arguments(&self, study: &StudyFlags, hosts: usize) -> anyhow::Result<Vec<String>> {
+        let duration = study
+            .duration
+            .unwrap_or(self.duration_s * f64::from(study.duration_factor));
+        let mut arguments = words(&format!(
+            "{} --warmup {} --duration {duration} --repeat {}",
             self.flags,
             self.warmup_s.min(duration),
             study.repeat.unwrap_or(self.repeat),
-        );
-        if self.study == Study::Failover {
-            let at_ms = (duration * KILL_AT * 1e3).floor();
-            flags.push_str(&format!(" --fault kill:leader@{at_ms}ms+2s"));
+        ));
+        let default_timeout = (self.study == Study::Contention).then_some(CONTENTION_TIMEOUT_MS);
+        if let Some(ms) = study.timeout.or(default_timeout) {
+            arguments.push(format!("--timeout={ms}ms"));
         }
-        flags
+        match self.study {
+            Study::Failover => arguments.extend(kills((duration * 1e3) as u64)),
+            Study::Regions => arguments.extend(locations(study, hosts)?),
+            _ => {}
+        }
+        if let Some(file) = &study.hosts {
+            arguments.push(format!("--hosts={}", file.display()));
+            arguments.push(format!("--ssh={}", study.ssh));
+        }
+        Ok(arguments)
     }
+}
+
+/// As many kills as fit into a run, and at least one.
+fn kills(duration_ms: u64) -> impl Iterator<Item = String> {
+    let first = FIRST_KILL_MS.min(duration_ms / 4);
+    (0..(duration_ms / KILL_INTERVAL_MS).max(1)).map(move |index| {
+        let at = first + index * KILL_INTERVAL_MS;
+        format!("--fault=kill:leader@{at}ms+{DOWNTIME_MS}ms")
+    })
+}
+
+/// The arguments that place nodes and clients. Real hosts have their own distances, so regions are
+/// emulated on them only on request.
+fn locations(study: &StudyFlags, hosts: usize) -> anyhow::Result<Vec<String>> {
+    let clients = |sites| format!("--clients={}", sites * CLIENTS_PER_SITE);
+    let file = match &study.regions {
+        Some(file) => format!("--regions={}", file.display()),
+        None if hosts == 0 || study.nodes_at.is_some() => "--regions=aws5".to_owned(),
+        None => {
+            let nodes = hosts.max(3);
+            return Ok(words(&format!(
+                "--nodes {nodes} --clients-at all {}",
+                clients(nodes)
+            )));
+        }
+    };
+    let nodes_at = |list: &str| format!("--nodes-at={list}");
+    let mut given = vec![file.clone()];
+    given.extend(study.nodes_at.as_deref().map(nodes_at));
+    let regions = Batch::best_region_first(&given)?;
+    Ok(vec![
+        file,
+        nodes_at(&regions.join(",")),
+        clients(regions.len()),
+    ])
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
 }

@@ -28,7 +28,7 @@ impl Registry for Known {
     }
 }
 
-const COMMANDS: [&str; 4] = ["cluster", "node", "sim", "report"];
+const COMMANDS: [&str; 5] = ["cluster", "study", "node", "sim", "report"];
 /// Plants a bug into the nodes of a command.
 const FORGETFUL: &str = "PRIMARY_BACKUP_FORGETS";
 
@@ -41,6 +41,7 @@ fn main() -> ExitCode {
         return xtask::run::<Known>();
     }
     let tests = [
+        Trial::test("a_study_includes_it", a_study_includes_it),
         Trial::test("the_cost_sheet_has_its_row", the_cost_sheet_has_its_row),
         Trial::test(
             "the_simulator_judges_its_properties",
@@ -134,6 +135,21 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
     assert_eq!(check["ok"], false, "{check}");
     let detail = check["detail"].as_str().unwrap_or_default();
     assert!(detail.starts_with("key "), "{check}");
+    Ok(())
+}
+
+fn a_study_includes_it() -> Result<(), Failed> {
+    let temp = tempfile::tempdir()?;
+    let out = temp.path().display();
+    let text = command(&format!(
+        "study latency --duration 1 --repeat 1 --timeout 20s --json --out {out}"
+    ))?;
+    let json: serde_json::Value = serde_json::from_str(&text)?;
+    let answer = json["answers"]["latency"].as_str().ok_or("no answer")?;
+    assert!(
+        answer.contains("primarybackup") && answer.contains("raft"),
+        "{answer}"
+    );
     Ok(())
 }
 

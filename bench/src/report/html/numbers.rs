@@ -1,0 +1,41 @@
+//! Keeps each number of a page on one line, together with its unit.
+
+const UNITS: [&str; 9] = ["µs", "ms", "s", "%", "/s", "B", "KiB", "MiB", "GiB"];
+/// Elements whose text is code, and must stay as it is.
+const VERBATIM: [&str; 2] = ["code", "style"];
+
+/// Replaces the spaces within numbers by no-break spaces. In `page`, every `<` must start a tag.
+pub(super) fn keep_whole(page: &str) -> String {
+    let element = |part: &str| match part.split_once('>') {
+        Some((tag, text)) if !VERBATIM.contains(&tag) => format!("{tag}>{}", in_text(text)),
+        _ => part.to_owned(),
+    };
+    page.split('<').map(element).collect::<Vec<_>>().join("<")
+}
+
+fn in_text(text: &str) -> String {
+    let mut words = text.split(' ');
+    let mut joined = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let is_thousands = word.bytes().take_while(u8::is_ascii_digit).count() == 3;
+        let is_unit = UNITS.contains(&word.trim_end_matches(['.', ',', ';', ':', ')', '*']));
+        let continues = (is_thousands || is_unit) && joined.ends_with(|c: char| c.is_ascii_digit());
+        joined.push(if continues { '\u{a0}' } else { ' ' });
+        joined.push_str(word);
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_numbers_in_text_change() {
+        let page = "<p id=\"1 000\">1 234 567 in 2.5 ms, 3 sites</p><code>--keys 1 000</code>";
+        assert_eq!(
+            keep_whole(page).replace('\u{a0}', "_"),
+            "<p id=\"1 000\">1_234_567 in 2.5_ms, 3 sites</p><code>--keys 1 000</code>"
+        );
+    }
+}

@@ -1,0 +1,407 @@
+//! The short answer to a question: a sentence or two, and the few figures behind them.
+
+use super::{
+    Topic,
+    measure::{Measure, is_usable},
+};
+use crate::report::{
+    conditions::{phrase, printable},
+    group::{Family, Group, groups},
+    model::{Report, Run, Setting},
+    number::{counted, listed, percent, short_time},
+};
+
+/// Explains the notation of the answers.
+pub(in crate::report) const LEGEND: &str = "Best first; ≈ marks a difference that these runs do not resolve. \
+     Replication and atomic commit solve different problems, and are ranked apart.";
+
+/// The answer to one question.
+pub(in crate::report) struct Answer<'a> {
+    pub(in crate::report) text: String,
+    /// The first run of each row of the chart.
+    pub(in crate::report) rows: Vec<&'a Run>,
+    pub(in crate::report) columns: Vec<Column>,
+}
+
+/// One figure for every row.
+pub(in crate::report) struct Column {
+    pub(in crate::report) title: String,
+    pub(in crate::report) cells: Vec<Cell>,
+}
+
+pub(in crate::report) struct Cell {
+    pub(in crate::report) text: String,
+    /// The length of its bar, from 0 to 1; `NaN` without a value.
+    pub(in crate::report) share: f64,
+}
+
+impl<'a> Answer<'a> {
+    pub(super) fn new(topic: Topic, report: &'a Report) -> Self {
+        let groups = groups(report);
+        let results = Results::new(topic, &groups);
+        let (mut sentences, columns) = match topic {
+            Topic::Throughput => results.throughput(),
+            Topic::Latency => results.latency(),
+            Topic::Contention => results.contention(),
+            Topic::Failover { downtime_ms } => results.failover(downtime_ms),
+            Topic::Regions => results.regions(),
+            Topic::Size => results.size(report.environment.hosts.len()),
+        };
+        sentences.extend(results.problems());
+        let sentences: Vec<_> = sentences.into_iter().flatten().collect();
+        Self {
+            text: match sentences.is_empty() {
+                true => "Nothing was measured.".to_owned(),
+                false => sentences.join(" "),
+            },
+            rows: results.rows.iter().map(|row| row[0].runs[0]).collect(),
+            columns: results.columns(&columns),
+        }
+    }
+}
+
+/// The title and the figure of a column, and the value of the swept setting at which it is taken.
+type ColumnSpec = (String, Measure, f64);
+/// The sentences of an answer, unless their figures are missing, and its columns.
+type Draft = (Vec<Option<String>>, Vec<ColumnSpec>);
+
+/// The groups of a report, by variant and by the value of the swept setting.
+struct Results<'g, 'a> {
+    rows: Vec<Vec<&'g Group<'a>>>,
+    axis: Setting,
+    /// The values of the setting, ascending. A question without a sweep has one.
+    values: Vec<f64>,
+    lowest: f64,
+    highest: f64,
+}
+
+impl<'g, 'a> Results<'g, 'a> {
+    fn new(topic: Topic, groups: &'g [Group<'a>]) -> Self {
+        let axis = match topic {
+            Topic::Contention => Setting::Proposers,
+            Topic::Size => Setting::Nodes,
+            _ => Setting::Clients,
+        };
+        let (mut rows, mut values) = (Vec::<Vec<&Group<'_>>>::new(), Vec::new());
+        for group in groups.iter().filter(|group| !group.first().is_baseline()) {
+            let title = group.first().title();
+            match rows.iter_mut().find(|row| row[0].first().title() == title) {
+                Some(row) => row.push(group),
+                None => rows.push(vec![group]),
+            }
+            values.push(group.first().setting(axis));
+        }
+        values.sort_by(f64::total_cmp);
+        values.dedup();
+        let [lowest, highest] =
+            [values.first(), values.last()].map(|value| value.map_or(f64::NAN, |v| *v));
+        Self {
+            rows,
+            axis,
+            values,
+            lowest,
+            highest,
+        }
+    }
+
+    fn throughput(&self) -> Draft {
+        let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
+        (
+            vec![self.ranking(&subject, Measure::Goodput, self.representatives())],
+            self.goodputs(),
+        )
+    }
+
+    fn latency(&self) -> Draft {
+        (
+            vec![self.ranking("Median write", Measure::Write, self.representatives())],
+            self.specs(&[
+                ("write, median", Measure::Write),
+                ("write, p90", Measure::WriteTail),
+                ("read, median", Measure::Read),
+            ]),
+        )
+    }
+
+    fn contention(&self) -> Draft {
+        let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
+        let livelocked = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
+        let lacks_backoff = |run: &&Run| run.options.get("backoff").is_some_and(|it| it == "none");
+        let livelocks = match livelocked.iter().all(lacks_backoff) {
+            true if livelocked.is_empty() => None,
+            true => Some("Livelock only without back-off.".to_owned()),
+            false => self.list("Livelock", &livelocked),
+        };
+        let mut columns = self.goodputs();
+        columns.retain(|(_, _, value)| [self.lowest, self.highest].contains(value));
+        columns.extend(self.specs(&[
+            (
+                &format!("retries per write with {}", self.highest),
+                Measure::Retries,
+            ),
+            (
+                &format!("fairness with {}", self.highest),
+                Measure::Fairness,
+            ),
+        ]));
+        (
+            vec![
+                self.ranking(&subject, Measure::Goodput, self.representatives()),
+                livelocks,
+            ],
+            columns,
+        )
+    }
+
+    fn failover(&self, downtime_ms: u64) -> Draft {
+        let kills = |group: &Group<'_>| -> usize {
+            group
+                .runs
+                .iter()
+                .map(|run| Measure::WriteOutage.samples(run).len())
+                .sum()
+        };
+        let fewest = self
+            .at_highest()
+            .filter(|group| is_usable(group))
+            .map(kills)
+            .min();
+        let outage = format!(
+            "Write outage, median of {}",
+            counted(fewest.unwrap_or(0) as f64, "kill")
+        );
+        let in_doubt = format!(
+            "Locks in doubt, with a restart after {}",
+            short_time(downtime_ms as f64 * 1e3)
+        );
+        // The outage of transactions is the downtime of their participant, which the study chose.
+        let replicas = self
+            .at_highest()
+            .filter(|group| group.family == Family::Replication);
+        (
+            vec![
+                self.ranking(&outage, Measure::WriteOutage, replicas),
+                self.ranking(&in_doubt, Measure::InDoubt, self.at_highest()),
+            ],
+            self.specs(&[
+                ("write outage", Measure::WriteOutage),
+                ("read outage", Measure::ReadOutage),
+                ("nodes' recovery", Measure::Recovery),
+                ("locks in doubt", Measure::InDoubt),
+            ]),
+        )
+    }
+
+    fn regions(&self) -> Draft {
+        let region = self
+            .at_highest()
+            .find_map(|group| group.first().regions.first());
+        let leader = region.map_or("on node 1".to_owned(), |region| {
+            format!("in {}", printable(region))
+        });
+        let writes = format!("Writes, mean of the sites, any leader {leader}");
+        (
+            vec![
+                self.ranking(&writes, Measure::SiteWrite, self.representatives()),
+                self.ranking("Reads", Measure::SiteRead, self.at_highest()),
+            ],
+            self.specs(&[
+                ("write, mean of the sites", Measure::SiteWrite),
+                ("read, mean of the sites", Measure::SiteRead),
+            ]),
+        )
+    }
+
+    fn size(&self, hosts: usize) -> Draft {
+        let share = |row: &Vec<&'g Group<'a>>| {
+            let goodput = |nodes| Measure::Goodput.of(self.at(row, nodes)?);
+            let share = goodput(self.highest)? / goodput(self.lowest).filter(|rate| *rate > 0.0)?;
+            Some(format!("{} {}", self.name(row[0].first()), percent(share)))
+        };
+        let shares: Vec<_> = self.rows.iter().filter_map(share).collect();
+        let sentence = format!(
+            "Throughput of {} relative to {}, on {}: {}.",
+            phrase(self.axis, self.highest),
+            self.lowest,
+            counted(hosts.max(1) as f64, "machine"),
+            shares.join(", ")
+        );
+        (
+            vec![(!shares.is_empty()).then_some(sentence)],
+            self.goodputs(),
+        )
+    }
+
+    /// Names the rows that lack figures, so that no answer looks complete without them.
+    fn problems(&self) -> [Option<String>; 2] {
+        [
+            self.list(
+                "Failed the safety check",
+                &self.rows_with(|group| !group.is_safe()),
+            ),
+            self.list(
+                "Invalid runs",
+                &self.rows_with(|group| group.is_safe() && !group.is_valid()),
+            ),
+        ]
+    }
+
+    /// `subject: a 9 > b 5 ≈ c 4; d 2.`, with one chain for each family.
+    fn ranking(
+        &self,
+        subject: &str,
+        measure: Measure,
+        groups: impl Iterator<Item = &'g Group<'a>>,
+    ) -> Option<String> {
+        let (sign, better) = match measure {
+            Measure::Goodput => (-1.0, " > "),
+            _ => (1.0, " < "),
+        };
+        let mut ranked: Vec<_> = groups
+            .filter_map(|group| Some((group, measure.of(group)?)))
+            .collect();
+        ranked.sort_by(|(a, x), (b, y)| {
+            a.family
+                .cmp(&b.family)
+                .then((sign * x).total_cmp(&(sign * y)))
+        });
+        let (mut text, mut previous) = (subject.to_owned(), None::<&Group<'_>>);
+        for (group, value) in ranked {
+            text.push_str(match previous.replace(group) {
+                None => ": ",
+                Some(previous) if previous.family != group.family => "; ",
+                Some(previous) if measure.is_better(previous, group) => better,
+                Some(_) => " ≈ ",
+            });
+            text.push_str(&format!(
+                "{} {}",
+                self.name(group.first()),
+                measure.text(value)
+            ));
+        }
+        previous.map(|_| text + ".")
+    }
+
+    fn list(&self, subject: &str, runs: &[&Run]) -> Option<String> {
+        let names: Vec<_> = runs.iter().map(|run| self.name(run)).collect();
+        (!names.is_empty()).then(|| format!("{subject}: {}.", listed(&names)))
+    }
+
+    /// The name of a row without the options that only prepare its algorithm for the study.
+    fn name(&self, run: &Run) -> String {
+        let is_common = |option: &String| {
+            let mut others = self.rows.iter().map(|row| row[0].first());
+            others.all(|other| {
+                other.algorithm != run.algorithm
+                    || other.options.get(option) == run.options.get(option)
+            })
+        };
+        let mut short = run.clone();
+        short.options.retain(|option, _| {
+            !(["mode", "coordinator"].contains(&option.as_str()) && is_common(option))
+        });
+        match &run.coordinator {
+            Some(placement) => format!("{} ({placement})", short.variant()),
+            None => short.title(),
+        }
+    }
+
+    /// The first run of each row in which some group matches.
+    fn rows_with(&self, matches: impl Fn(&Group<'_>) -> bool) -> Vec<&'a Run> {
+        let rows = self
+            .rows
+            .iter()
+            .filter(|row| row.iter().any(|group| matches(group)));
+        rows.map(|row| row[0].runs[0]).collect()
+    }
+
+    fn at(&self, row: &[&'g Group<'a>], value: f64) -> Option<&'g Group<'a>> {
+        row.iter()
+            .copied()
+            .find(|group| group.first().setting(self.axis) == value)
+    }
+
+    fn at_highest(&self) -> impl Iterator<Item = &'g Group<'a>> {
+        self.rows
+            .iter()
+            .filter_map(|row| self.at(row, self.highest))
+    }
+
+    /// The first variant of each algorithm, or all variants if there is only one algorithm.
+    fn representatives(&self) -> impl Iterator<Item = &'g Group<'a>> {
+        let mut firsts: Vec<&Group<'_>> = Vec::new();
+        for group in self.at_highest() {
+            if firsts
+                .iter()
+                .all(|first| first.first().algorithm != group.first().algorithm)
+            {
+                firsts.push(group);
+            }
+        }
+        if firsts.len() == 1 {
+            firsts = self.at_highest().collect();
+        }
+        firsts.into_iter()
+    }
+
+    fn goodputs(&self) -> Vec<ColumnSpec> {
+        let spec = |value: &f64| {
+            (
+                format!("writes/s, {}", phrase(self.axis, *value)),
+                Measure::Goodput,
+                *value,
+            )
+        };
+        self.values.iter().map(spec).collect()
+    }
+
+    fn specs(&self, columns: &[(&str, Measure)]) -> Vec<ColumnSpec> {
+        columns
+            .iter()
+            .map(|(title, measure)| ((*title).to_owned(), *measure, self.highest))
+            .collect()
+    }
+
+    fn columns(&self, specs: &[ColumnSpec]) -> Vec<Column> {
+        // Columns with the same unit share the scale of their bars. All other figures are times.
+        let unit = |measure| {
+            [Measure::Goodput, Measure::Retries, Measure::Fairness].map(|it| it == measure)
+        };
+        let column = |(title, measure, at): &ColumnSpec| {
+            let alike = specs.iter().filter(|spec| unit(spec.1) == unit(*measure));
+            let values = alike.flat_map(|(_, measure, at)| {
+                self.rows
+                    .iter()
+                    .filter_map(|row| measure.of(self.at(row, *at)?))
+            });
+            let scale = values
+                .filter(|value| value.is_finite())
+                .fold(f64::MIN_POSITIVE, f64::max);
+            let cells = self
+                .rows
+                .iter()
+                .map(|row| Cell::new(self.at(row, *at), *measure, scale));
+            Column {
+                title: title.clone(),
+                cells: cells.collect(),
+            }
+        };
+        specs.iter().map(column).collect()
+    }
+}
+
+impl Cell {
+    fn new(group: Option<&Group<'_>>, measure: Measure, scale: f64) -> Self {
+        let value = group.and_then(|group| measure.of(group));
+        let text = match (group, value) {
+            (Some(group), None) if !is_usable(group) => "invalid".to_owned(),
+            (_, None) => "–".to_owned(),
+            (Some(group), Some(value)) if measure == Measure::Goodput && group.livelocks() > 0 => {
+                format!("{} (livelock)", measure.text(value))
+            }
+            (_, Some(value)) => measure.text(value),
+        };
+        let share = value.map_or(f64::NAN, |value| (value / scale).min(1.0));
+        Self { text, share }
+    }
+}

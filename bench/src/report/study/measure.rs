@@ -1,0 +1,107 @@
+//! The figures from which a study's answers are made.
+
+use crate::{
+    report::{
+        group::{Group, THROUGHPUT_SCATTER},
+        model::{FaultReport, Latency, Run, Site},
+        number::{decimals, micros, rate},
+    },
+    statistics::median,
+};
+
+/// Election timeouts are random within this factor, so a few outages cannot show less.
+const OUTAGE_SCATTER: f64 = 2.0;
+
+/// A figure of a group of runs. Times are in microseconds, and infinite if they outlasted the run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Measure {
+    Goodput,
+    Retries,
+    Fairness,
+    Write,
+    WriteTail,
+    Read,
+    /// The mean of the sites' medians. A median of all operations would favor the fast sites, which
+    /// complete more of them.
+    SiteWrite,
+    SiteRead,
+    WriteOutage,
+    ReadOutage,
+    Recovery,
+    InDoubt,
+}
+
+impl Measure {
+    /// One value for the run, or one for each of its faults.
+    pub(super) fn samples(self, run: &Run) -> Vec<f64> {
+        let p50 = |latency: Option<Latency>| latency.map(|latency| latency.p50 as f64);
+        let over_sites = |of: fn(&Site) -> Option<Latency>| {
+            let sum: Option<f64> = run.sites.iter().map(|site| p50(of(site))).sum();
+            Some(sum? / run.sites.len() as f64)
+        };
+        let per_fault = |of: fn(&FaultReport) -> Option<Option<f64>>| {
+            let injected = run.faults.iter().filter(|fault| !fault.skipped);
+            let times = injected.filter_map(of);
+            times
+                .map(|ms| ms.map_or(f64::INFINITY, |ms| ms * 1e3))
+                .collect()
+        };
+        let value = match self {
+            Self::Goodput => Some(run.throughput_ops),
+            Self::Retries => run.per_operation.retries,
+            Self::Fairness => run.fairness,
+            Self::Write => p50(run.writes_us),
+            Self::WriteTail => run.writes_us.map(|latency| latency.p90 as f64),
+            Self::Read => p50(run.reads_us),
+            Self::SiteWrite => over_sites(|site| site.writes_us),
+            Self::SiteRead => over_sites(|site| site.reads_us),
+            Self::WriteOutage => return per_fault(|fault| Some(fault.writes?.ms)),
+            Self::ReadOutage => return per_fault(|fault| Some(fault.reads?.ms)),
+            Self::Recovery => return per_fault(|fault| Some(fault.nodes_ms)),
+            // A kill that left nothing in doubt says nothing about blocking.
+            Self::InDoubt => {
+                return per_fault(|fault| {
+                    Some(fault.in_doubt.filter(|it| it.transactions > 0)?.ms)
+                });
+            }
+        };
+        value.into_iter().filter(|value| !value.is_nan()).collect()
+    }
+
+    /// The median of all samples. None if there are none, or a run is invalid.
+    pub(super) fn of(self, group: &Group<'_>) -> Option<f64> {
+        let samples: Vec<_> = group
+            .runs
+            .iter()
+            .flat_map(|run| self.samples(run))
+            .collect();
+        median(&samples).filter(|_| is_usable(group))
+    }
+
+    /// Whether `a` is better than `b` by more than the noise explains.
+    pub(super) fn is_better(self, a: &Group<'_>, b: &Group<'_>) -> bool {
+        let of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
+        match self {
+            Self::Goodput => a.is_ahead_of(b),
+            Self::WriteOutage | Self::InDoubt => a.is_lower_than(b, of, OUTAGE_SCATTER),
+            // In a closed loop, latency scatters as throughput does.
+            _ => a.is_lower_than(b, of, THROUGHPUT_SCATTER),
+        }
+    }
+
+    pub(super) fn text(self, value: f64) -> String {
+        match self {
+            Self::Goodput => rate(value),
+            Self::Retries => decimals(value, usize::from(value < 100.0)),
+            Self::Fairness => decimals(value, 2),
+            _ if value.is_infinite() => "until the end".to_owned(),
+            _ if (1e4..1e6).contains(&value) => format!("{:.0} ms", value / 1e3),
+            _ => micros(value),
+        }
+    }
+}
+
+/// Whether the figures of a group may be part of an answer.
+pub(super) fn is_usable(group: &Group<'_>) -> bool {
+    group.is_valid() && group.is_safe()
+}
