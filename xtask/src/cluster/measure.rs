@@ -50,14 +50,17 @@ pub(crate) struct Job<'a> {
 /// If nodes do not start or exit unexpectedly, or a fault cannot be injected.
 pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let contract = job.catalogue.contract(&job.plan.name);
+    let starting = Instant::now();
     let mut nodes = Nodes::start(job.plan, job.parent, job.hosts).await?;
+    let start_time = starting.elapsed();
     // The round-trip times to remote machines are known only now.
     let plan = &job.plan.with_slack(nodes.slack());
     let job = &Job { plan, ..*job };
     let spec = LoadSpec::of(plan, contract, nodes.slack());
     let load = Arc::new(spec.build(|link| nodes.client_behind(link))?);
     nodes.connected(plan).await?;
-    let within = plan.startup_timeout(nodes.slack());
+    // Bootstrapping syncs for each group, as opening did, so a slow disk prolongs both.
+    let within = plan.startup_timeout(nodes.slack()) + 4 * start_time;
     serve(&load, &mut nodes, within).await?;
     if contract == Contract::ReplicatedLog {
         nodes.spread_leaders(plan.groups, plan.nodes).await;
