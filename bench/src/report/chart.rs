@@ -220,6 +220,8 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
 
 /// The share of the timeline's height that the bar of one outage takes, with its gap.
 const LANE: f64 = 0.055;
+/// The labels of more outages of one run would overlap.
+const LABELLED_OUTAGES_MAX: usize = 3;
 
 /// Operations per second over time, with a mark at each fault and a bar for each outage.
 #[inline]
@@ -265,6 +267,9 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
                 let end = fault.at_s + (fault.away_ms() / 1e3).max(right / 200.0);
                 let corners = [(fault.at_s, upper), (end.min(right), lower)];
                 chart.draw_series(iter::once(Rectangle::new(corners, style.ink().filled())))?;
+                if run.faults.len() > LABELLED_OUTAGES_MAX {
+                    continue;
+                }
                 let (x, side) = match end < 0.8 * right {
                     true => (end + right / 100.0, text_anchor::HPos::Left),
                     false => (fault.at_s - right / 100.0, text_anchor::HPos::Right),
@@ -275,14 +280,19 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
                 chart.draw_series(iter::once(Text::new(label, (x, middle), font)))?;
             }
         }
+        let mut previous = None;
         for (at, label) in marks(runs) {
             let line = vec![(at, 0.0), (at, top)];
             chart.draw_series(DashedLineSeries::new(line, 4, 4, FAULT.stroke_width(1)))?;
+            if previous.replace(label.clone()).as_ref() == Some(&label) {
+                continue;
+            }
+            let side = match at < 0.7 * right {
+                true => text_anchor::HPos::Left,
+                false => text_anchor::HPos::Right,
+            };
             let style = FONT.into_font().color(&FAULT);
-            let style = style.pos(text_anchor::Pos::new(
-                text_anchor::HPos::Left,
-                text_anchor::VPos::Top,
-            ));
+            let style = style.pos(text_anchor::Pos::new(side, text_anchor::VPos::Top));
             chart.draw_series(iter::once(Text::new(label, (at, top), style)))?;
         }
         Ok(())
@@ -401,7 +411,8 @@ pub(super) fn alone(rows: &[Vec<String>], key: &[(Style, String)], note: Option<
     let longest = key.iter().map(|(_, name)| name.chars().count()).max();
     let entry_width = 70 + 8 * longest.unwrap_or(0);
     let columns = rows.iter().map(Vec::len).max().unwrap_or(1);
-    let width = (columns * chart_width).max(MARGIN + entry_width);
+    let note_width = note.map_or(0, |note| 7 * note.chars().count());
+    let width = (columns * chart_width).max(MARGIN + entry_width.max(note_width));
     let per_line = (width - MARGIN) / entry_width;
     let first = rows.len() * chart_height + LINE;
     let last = first + LINE * key.len().div_ceil(per_line);

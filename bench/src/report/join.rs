@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(joined.runs[2].title(), "raft, 8 groups, report 2");
         assert_eq!(joined.runs[3].title(), "paxos, report 2");
         assert_eq!(ranks(&joined), [3, 1, 0]);
-        assert!(joined.to_html().contains(differences));
+        assert!(joined.plain_html().contains(differences));
         let read: Report = serde_json::from_str(&joined.to_json()).unwrap();
         assert_eq!(read, joined);
         // A third report would get the number that the second has.

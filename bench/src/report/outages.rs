@@ -145,7 +145,7 @@ mod tests {
             ["all", "230 ms", "–", "15 ms", "> 5000 ms (8 locks)"]
         );
         assert_eq!(rows[1].1[2..5], ["canada", "> 5000 ms", "–"]);
-        for output in [report.to_text(), report.to_html()] {
+        for output in [report.to_text(), report.plain_html()] {
             assert!(
                 output.contains("canada") && output.contains("(8 locks)"),
                 "{output}"

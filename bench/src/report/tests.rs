@@ -129,7 +129,7 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
 
 #[test]
 fn page_loads_no_external_resources() {
-    let page = report().to_html();
+    let page = report().plain_html();
     for reference in [
         "http:", "https:", "//", "<script", "<link", "@import", "url(",
     ] {
@@ -155,7 +155,7 @@ fn invalid_load_is_named_among_several() {
     report.runs.push(other);
     let told = |report: &Report, name: &str| {
         let line = format!("invalid: {name}, repetition 0: starved");
-        report.to_text().contains(&line) && report.to_html().contains(name)
+        report.to_text().contains(&line) && report.plain_html().contains(name)
     };
     assert!(told(&report, "raft, 8 clients closed"));
     report.runs[1].payload = 64;
@@ -186,7 +186,7 @@ fn a_warning_names_its_runs_unless_it_is_for_all() {
         run("echo", 8, 0, &[]),
     ];
     report.runs = runs;
-    let (table, page) = (report.to_text(), report.to_html());
+    let (table, page) = (report.to_text(), report.plain_html());
     assert!(table.contains("\nwarning: all\n"), "{table}");
     assert!(page.contains(">raft, paxos: all<"), "{page}");
     for told in [
@@ -201,7 +201,7 @@ fn a_warning_names_its_runs_unless_it_is_for_all() {
 
 #[test]
 fn the_page_shows_command_environment_faults_and_verdicts() {
-    let page = report().to_html();
+    let page = report().plain_html();
     for shown in [
         "cargo xtask cluster --algorithm raft",
         "0123456789ab-dirty",
@@ -217,7 +217,7 @@ fn the_page_shows_command_environment_faults_and_verdicts() {
 #[test]
 fn a_run_that_broke_a_safety_property_publishes_no_figures() {
     let report = report();
-    for text in [report.to_html(), report.to_text()] {
+    for text in [report.plain_html(), report.to_text()] {
         assert!(!text.contains("77 777"), "{text}");
         assert!(text.contains("a stale read"));
     }
@@ -292,7 +292,7 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
         "{text}"
     );
     assert!(text.contains(said), "{text}");
-    let page = report.to_html();
+    let page = report.plain_html();
     assert!(
         page.contains(said) && page.contains("the sending"),
         "{page}"
@@ -301,7 +301,7 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
     let mut closed = report;
     closed.runs[0].rate = None;
     assert!(!closed.to_text().contains("orders of magnitude"));
-    assert!(!closed.to_html().contains("the sending"));
+    assert!(!closed.plain_html().contains("the sending"));
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn outage_is_reported_by_phase() {
     let report = stalled();
     let said = "kill leader (node 1) at 3.00 s: detect 251 ms, elect 10 ms, first commit 151 ms (known to 6 ms)";
     assert!(report.to_text().contains(said));
-    let page = report.to_html();
+    let page = report.plain_html();
     for cell in [
         "\"outage\">412 ms</td>",
         "\"detect\">251 ms</td>",
@@ -356,11 +356,11 @@ fn outages_and_failures_are_those_of_all_repetitions() {
 fn unfinished_outage_has_its_observed_length() {
     let mut report = stalled();
     report.runs[0].faults[0].outage_ms = None;
-    let (text, page) = (report.to_text(), report.to_html());
+    let (text, page) = (report.to_text(), report.plain_html());
     assert!(text.contains("> 5000 ms"), "{text}");
     assert!(page.contains("\"outage\">&gt; 5000 ms</td>"), "{page}");
     report.runs[0].faults[0].recovery = None;
-    assert!(report.to_html().contains("&gt; 5000 ms"));
+    assert!(report.plain_html().contains("&gt; 5000 ms"));
 }
 
 /// Its target was down already, or the run was over.
@@ -373,7 +373,7 @@ fn fault_that_was_not_injected_has_no_outage() {
         fault.detail = Some(format!("it was never injected: {why}"));
         // Older releases wrote only this text.
         let report: Report = serde_json::from_str(&report.to_json()).unwrap();
-        let (text, page) = (report.to_text(), report.to_html());
+        let (text, page) = (report.to_text(), report.plain_html());
         assert!(!text.contains("> 5000 ms"), "{text}");
         assert!(!page.contains("&gt; 5000 ms"), "{page}");
     }
@@ -388,7 +388,7 @@ fn aborted_run_is_marked_and_has_no_figures() {
     run.verdict.valid = false;
     run.verdict.reasons = vec!["broke off: node 2 has ended".into()];
     report.runs = vec![run];
-    for text in [report.to_text(), report.to_html()] {
+    for text in [report.to_text(), report.plain_html()] {
         assert!(text.contains("broke off: node 2 has ended"), "{text}");
         assert!(
             !text.contains("5000 ms") && !text.contains(">0</span>"),
@@ -444,7 +444,7 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     );
     assert!(text.contains("400 µs, 700 µs"), "{text}");
     assert!(!text.contains('#') && text.contains("of search"), "{text}");
-    let page = report.to_html();
+    let page = report.plain_html();
     assert!(page.contains("20 000 /s: p99 70.00 ms, did not hold: p99 is 70000 µs"));
 }
 
@@ -510,7 +510,7 @@ fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
         assert!(row(" paxos ").contains("invalid"), "{text}");
         assert!(row(" raft ").contains("#1"), "{text}");
         assert!(text.contains(&format!("invalid: paxos, repetition 0: {reason}")));
-        let page = report.to_html();
+        let page = report.plain_html();
         assert!(page.contains("class=\"invalid\"") && page.contains(reason));
     }
 }

@@ -72,7 +72,7 @@ fn every_output_opens_with_the_leader_its_margin_and_the_cause() {
         text.find("│ raft ") < text.find("│ paxos "),
         "rows are sorted"
     );
-    let page = report.to_html();
+    let page = report.plain_html();
     assert!(page.find(expected).unwrap() < page.find("<table").unwrap());
     let json = report.to_json();
     assert!(json.starts_with(&format!("{{\n  \"conclusions\": [\n    \"{expected}\"")));
@@ -159,7 +159,7 @@ fn the_latency_of_the_few_transactions_that_committed_is_marked() {
     assert_concludes(&report, &["twophase aborted 99 % of its transactions"]);
     assert!(row(&report, "twophase").contains("5.00 ms*"));
     assert!(!row(&report, "paxos").contains('*'));
-    assert!(report.to_html().contains("5.00 ms*"));
+    assert!(report.plain_html().contains("5.00 ms*"));
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn reads_and_writes_have_separate_latencies() {
     assert!(row(&report, "raft").contains(" 40 µs "));
     assert!(
         report
-            .to_html()
+            .plain_html()
             .contains("\"read p50\"><span class=\"whole\">40 µs")
     );
 }
@@ -331,7 +331,7 @@ fn an_algorithm_has_the_same_colour_in_every_report() {
     let colour = Style::of("paxos").colour();
     assert_ne!(colour, Style::of("raft").colour());
     for names in [&["paxos"][..], &["raft", "twophase", "paxos"]] {
-        let page = report(names.iter().map(|name| run(name, 1_000.0))).to_html();
+        let page = report(names.iter().map(|name| run(name, 1_000.0))).plain_html();
         assert!(page.contains(&format!("{colour}\"></i>paxos, 3 × fsync")));
     }
 }
@@ -368,7 +368,7 @@ fn region_names_are_in_every_output_and_stay_text() {
         text.contains("68.50 ms") && !text.contains('\u{1b}'),
         "{text}"
     );
-    let page = report.to_html();
+    let page = report.plain_html();
     assert!(page.contains("Clients in &lt;b&gt;são") && !page.contains("<b>são"));
     assert!(csv::runs(&report).contains(",\"'=1+1; <b>são, \"\"paulo\"\""));
     assert!(

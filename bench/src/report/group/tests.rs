@@ -47,7 +47,7 @@ fn failures_in_few_repetitions_are_shown() {
         report_of(runs)
     };
     let few = with([0, 0, 0, 64, 512]);
-    for text in [few.to_text(), few.to_html()] {
+    for text in [few.to_text(), few.plain_html()] {
         assert!(text.contains("up to 512"), "{text}");
     }
     assert!(few.to_text().contains("up to 512 timed out"));
@@ -162,7 +162,7 @@ fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
     let (range, interval) = ("the range of the runs", "the 95 % interval of the median");
     for (runs, kind, other) in [(3, range, interval), (7, interval, range)] {
         let report = report_of(repeated("raft", &ops[..runs]));
-        for text in [report.to_text(), report.to_html()] {
+        for text in [report.to_text(), report.plain_html()] {
             assert!(text.contains(&format!("], {runs} runs")), "{text}");
             assert!(text.contains(kind) && !text.contains(other), "{text}");
         }
@@ -215,8 +215,8 @@ fn loads_with_different_read_ratios_are_distinct() {
     let mixed = report_of([with("raft", 0.29), with("twophase", 0.0)].into_iter());
     let text = mixed.to_text();
     assert!(text.contains("B, 29 % reads"), "{text}");
-    assert!(!mixed.to_html().contains("All under the same load"));
+    assert!(!mixed.plain_html().contains("All under the same load"));
     let same = report_of([with("raft", 0.9), with("paxos", 0.9)].into_iter());
-    let page = same.to_html();
+    let page = same.plain_html();
     assert!(page.contains("All under the same load") && page.contains("90 % reads"));
 }

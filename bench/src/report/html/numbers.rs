@@ -29,6 +29,14 @@ fn in_text(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::model::Report;
+
+    impl Report {
+        /// The page with ordinary spaces, for tests that look for text in it.
+        pub(in crate::report) fn plain_html(&self) -> String {
+            self.to_html().replace('\u{a0}', " ")
+        }
+    }
 
     #[test]
     fn only_numbers_in_text_change() {

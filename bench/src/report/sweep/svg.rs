@@ -122,11 +122,15 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
         ""
     };
     let name = format!("{} by {}", figure.title(), axis.label());
+    // A long caption shrinks to fit. A character is about 0.6 of the font size wide.
+    let caption_size = (RIGHT / (0.6 * panel.caption.chars().count() as f64))
+        .floor()
+        .min(14.0);
     let chart = html! {
         svg viewBox={ "0 0 " (SIZE.0) " " (SIZE.1) } role="img" aria-label=(name)
             font-family="sans-serif" font-size="14" {
             text x="8" y="18" font-weight="bold" { (figure.title()) (scale) }
-            text x="8" y="36" { (panel.caption) }
+            text x="8" y="36" font-size=(caption_size) { (panel.caption) }
             @for value in &vertical.ticks {
                 @let y = vertical.y(*value);
                 line x1=(LEFT) x2=(RIGHT) y1=(y) y2=(y) stroke="#808080" opacity="0.3" {}

@@ -40,7 +40,7 @@ fn an_outage_is_seen_beside_fast_baselines() {
     let raft = run("raft", vec![second(0, 800), second(1, 0), second(2, 800)]);
     let echo = run("echo", vec![second(0, 100_000), second(1, 100_000)]);
     let span = |report: &Report, hue| {
-        let heights = heights(&report.to_html(), "Operations per second", hue);
+        let heights = heights(&report.plain_html(), "Operations per second", hue);
         let highest = heights.iter().max().expect("it is drawn");
         highest - heights.iter().min().expect("it is drawn")
     };
@@ -85,7 +85,7 @@ fn loads_with_different_numbers_of_clients_are_one_curve() {
     report.runs = loads.into();
     // Lines with two points reach up to the 99th percentile.
     let curves = |report: &Report| {
-        let page = report.to_html();
+        let page = report.plain_html();
         let lines = lines(&page, "Response time over", "#3377CC").into_iter();
         lines.filter(|points| points.len() == 3).count()
     };
@@ -201,7 +201,7 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
             ..run.clone()
         })
         .collect();
-    let page = report.to_html();
+    let page = report.plain_html();
     let (_, key) = page.split_once("class=\"key\"").expect("there is a key");
     let (key, _) = key.split_once("</p>").expect("it ends");
     let entries: Vec<(&str, &str)> = key
