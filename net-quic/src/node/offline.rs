@@ -192,6 +192,7 @@ impl OfflineDirectory {
         }
         let root = DataDirectory::real(&self.0);
         bootstrap::verify(&root)?;
+        super::old_copy::verify(&root)?;
         for directory in [root.clone(), root.groups(), root.groups().met()] {
             directory.founding(GROUP, false)?;
             directory.by_group()?;

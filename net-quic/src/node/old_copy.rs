@@ -72,6 +72,13 @@ pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
     LINEAGE.read::<Stored>(&RealFileSystem, dir).map(drop)
 }
 
+/// Checks that the record of the starts, if any, is intact.
+pub(super) fn verify(directory: &DataDirectory) -> Result<(), StartError> {
+    LINEAGE
+        .read::<Stored>(&*directory.files, &directory.dir)
+        .map(drop)
+}
+
 fn check_marker(files: &dyn FileSystem, dir: &Path) -> Result<(), StartError> {
     match (
         read_text(files, &dir.join(MARKER))?,
