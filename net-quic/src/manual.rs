@@ -9,6 +9,9 @@ struct Testing;
 #[doc = include_str!("../../docs/operating/bootstrap.md")]
 struct Bootstrap;
 
+#[doc = include_str!("../../docs/operating/lost-disk.md")]
+struct LostDisk;
+
 #[doc = include_str!("../../docs/operating/membership.md")]
 struct Membership;
 
