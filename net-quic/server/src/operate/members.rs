@@ -190,7 +190,7 @@ async fn readdress(
     // The log has no address for an initial member. An added node may be listed in the file too,
     // once all initial members have been replaced.
     let is_listed = config.listed().contains_key(node);
-    if is_listed && !has_logged_address(client, groups, *node).await? {
+    if is_listed && !has_logged_address(client, groups, *node).await {
         return Err(refusal(format!(
             "node {node} is an initial member: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
         )));
@@ -221,16 +221,13 @@ async fn readdress(
     change_groups(client, groups, &change, CHANGE_TIMEOUT).await
 }
 
-async fn has_logged_address(
-    client: &Client,
-    groups: &[GroupId],
-    node: NodeId,
-) -> anyhow::Result<bool> {
-    let memberships = newcomer::members_of_each(client, groups).await?;
+async fn has_logged_address(client: &Client, groups: &[GroupId], node: NodeId) -> bool {
+    // A protocol with fixed members reports none.
+    let memberships = client.memberships(groups).await.unwrap_or_default();
     let mut listings = memberships
         .iter()
         .filter_map(|group| group.members.get(&node));
-    Ok(listings.any(|listing| listing.address.is_some()))
+    listings.any(|listing| listing.address.is_some())
 }
 
 /// Whether a process responded but failed to authenticate as the node.
