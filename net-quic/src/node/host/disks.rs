@@ -275,6 +275,7 @@ mod tests {
                 group: GroupId(group),
                 connected: Box::new(move |_| now),
                 met: Arc::clone(met),
+                growth: Arc::default(),
             };
             disks.bootstrap(THREE).is_none_or(|disk| now == Some(disk))
         })
