@@ -67,6 +67,15 @@ impl World {
         });
     }
 
+    /// Cuts the power of `machine` when it next shrinks a deleted log segment. A random power loss
+    /// almost never hits that moment.
+    #[doc(hidden)]
+    pub fn lose_power_at_shrink(&self, machine: NodeId, is_armed: bool) {
+        self.with_slot(machine, |slot| {
+            lock(&slot.machine.disk).loses_power_at_shrink = is_armed
+        });
+    }
+
     /// The free bytes on the disk of `machine`. `None` if they are unlimited.
     #[must_use]
     pub fn free_space(&self, machine: NodeId) -> Option<u64> {
@@ -147,6 +156,7 @@ pub(super) struct Disk {
     /// The free bytes while the disk is nearly full.
     pub(super) free: Option<u64>,
     volume: Option<Volume>,
+    loses_power_at_shrink: bool,
     /// The number of reads that succeed before one fails.
     pub(super) reads_until_error: Option<u64>,
     /// A trap, and the number of modifying operations that succeed before it.
@@ -366,7 +376,7 @@ impl SimulatedFiles {
         Ok(Box::new(SimulatedFile {
             files,
             inode,
-            is_unlinked: false,
+            unlinked_from: None,
         }))
     }
 }
@@ -462,7 +472,7 @@ impl FileSystem for SimulatedFiles {
         Ok(Some(Box::new(SimulatedFile {
             files: Self(Arc::clone(&self.0)),
             inode: removed,
-            is_unlinked: true,
+            unlinked_from: Some(file.to_owned()),
         })))
     }
 
@@ -504,13 +514,13 @@ impl FileSystem for SimulatedFiles {
 struct SimulatedFile {
     files: SimulatedFiles,
     inode: Arc<Inode>,
-    /// The file has no name, so closing it frees its space.
-    is_unlinked: bool,
+    /// The former name of a deleted file. Closing such a file frees its space.
+    unlinked_from: Option<PathBuf>,
 }
 
 impl Drop for SimulatedFile {
     fn drop(&mut self) {
-        if self.is_unlinked
+        if self.unlinked_from.is_some()
             && let Ok(length) = self.inode.length()
         {
             // Freeing space cannot fail.
@@ -571,6 +581,10 @@ impl LogFile for SimulatedFile {
 
     fn set_len(&self, length: u64) -> io::Result<()> {
         let mut disk = self.files.modify(Operation::Resize, length)?;
+        let extension = self.unlinked_from.as_deref().and_then(Path::extension);
+        if extension == Some("wal".as_ref()) && std::mem::take(&mut disk.loses_power_at_shrink) {
+            disk.trap = Some((Trap::PowerLoss, 0));
+        }
         disk.change(&self.inode, Change::Length(length))
     }
 

@@ -109,6 +109,11 @@ pub(super) async fn small_volumes_suffice(
     let keys = keys_max / if has_snapshots { 3 } else { 4 };
     for round in 0..5 {
         // Every interrupted checkpoint stays in the log, and there is room for only one.
+        for node in &small.nodes {
+            cluster
+                .world
+                .lose_power_at_shrink(machine(node.id), has_snapshots && round < 3);
+        }
         let has_crashes = has_snapshots && round == 3;
         let duration = Duration::from_secs(if has_crashes { 4 } else { 0 });
         let crashes = cluster.world.inject_random_faults(
