@@ -25,7 +25,8 @@ fn java(class: &str) -> Command {
 }
 
 fn command(index: usize, members: &[Addresses], data: &Path) -> io::Result<Command> {
-    let mut config = "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=.\nmaxClientCnxns=0\n\
+    // ZooKeeper 3.8 crashes on a path of one character.
+    let mut config = "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=./.\nmaxClientCnxns=0\n\
                       admin.enableServer=false\n"
         .to_owned();
     for (id, member) in (1..).zip(members) {
