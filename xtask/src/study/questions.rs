@@ -37,8 +37,8 @@ const CONTENTION_TIMEOUT_MS: u64 = 2_000;
 const FIRST_KILL_MS: u64 = 250;
 /// How long a killed node stays down.
 const DOWNTIME_MS: u64 = 1_500;
-/// The time between two kills, in which the node must also catch up.
-const KILL_INTERVAL_MS: u64 = 3_000;
+/// The time between two kills, in which the node must also catch up and resolve its transactions.
+const KILL_INTERVAL_MS: u64 = 4_000;
 /// Clients in each region.
 const CLIENTS_PER_SITE: usize = 4;
 
@@ -78,7 +78,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         variants: CONTENDERS,
         flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8",
         warmup_s: 0.5,
-        duration_s: 2.5,
+        duration_s: 2.0,
         repeat: 1,
     },
     Question {
@@ -90,7 +90,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         variants: CONTENDERS,
         flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8 --link delay=5ms",
         warmup_s: 0.5,
-        duration_s: 2.5,
+        duration_s: 2.0,
         repeat: 1,
     },
     Question {
@@ -107,7 +107,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         // The delay keeps some transactions prepared at every moment.
         flags: "--clients 16 --keys 1000 --read-ratio 0.5 --link delay=2ms",
         warmup_s: 0.5,
-        duration_s: 15.0,
+        duration_s: 20.0,
         repeat: 2,
     },
     Question {
@@ -130,7 +130,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         variants: ALL_FIVE,
         flags: "--nodes 3,5,7",
         warmup_s: 0.5,
-        duration_s: 1.25,
+        duration_s: 0.75,
         repeat: 2,
     },
 ];
