@@ -310,3 +310,25 @@ impl<C> Drop for CountingCompletion<C> {
         self.store.witness.close_log();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use consensus_core::{Boot, NodeId};
+
+    #[test]
+    fn a_file_of_version_1_is_read() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
+        let start = |boot, nonce, position| Start {
+            boot: Boot(boot),
+            nonce,
+            position,
+        };
+        let mut own = Lineage::new(start(1, 11, 0)).followed_by(start(2, 12, 60));
+        let mut peer = Lineage::new(start(4, 13, 5));
+        (own.position, peer.position, peer.generation) = (90, 6, 1);
+        let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer)]);
+        let stored = LINEAGE.read(&RealFileSystem, &dir).unwrap();
+        assert_eq!(stored, Some(Stored::Lineages { disk, own, peers }));
+    }
+}

@@ -88,3 +88,16 @@ pub(super) fn store(
         written => written.map_err(failed("write", &directory.dir.join(SETTINGS.name))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use consensus_core::storage::wal::RealFileSystem;
+
+    #[test]
+    fn a_file_of_version_1_is_read() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
+        let stored = read(&RealFileSystem, &dir).unwrap().unwrap();
+        assert_eq!([&stored["alpha"], &stored["phase1"]], ["16", "majority"]);
+    }
+}
