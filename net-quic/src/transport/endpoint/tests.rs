@@ -164,7 +164,7 @@ async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
     endpoint
         .bootstrap()
         .set_group_disks(Box::new(|_, _| Some(DiskId(77))));
-    for (newest, why) in [(1, "upgrade that node"), (2, "readmit it")] {
+    for (newest, why) in [(1, "upgrade that node"), (2, "has to readmit")] {
         let hello = hostile::Hello {
             versions: (1, newest),
             ..hostile::Hello::of(CLUSTER, THREE.0, 1)
