@@ -1,7 +1,7 @@
 //! Runs a task of the application while this node leads its group.
 
 use super::{LogProtocol, ReplicaNode};
-use consensus_core::{Epoch, NodeId};
+use consensus_core::{Epoch, NodeId, platform::NodeBug};
 use std::future::pending;
 use tokio::{sync::watch, task::unconstrained};
 
@@ -70,7 +70,13 @@ async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
         let current = *leader.borrow_and_update();
         // The channel keeps only its newest value, so a short loss of leadership may be missed.
         // Comparing epochs detects it, because every election has a new epoch.
-        let changed = async { leader.wait_for(|now| *now != current).await.is_ok() };
+        let ignores_loss = current.1 == Some(node) && NodeBug::UncancelledLeaderTask.is_planted();
+        let changed = async {
+            leader
+                .wait_for(|now| *now != current && !ignores_loss)
+                .await
+                .is_ok()
+        };
         let work = async {
             if current.1 == Some(node) && is_ready().await {
                 task(current.0).await;

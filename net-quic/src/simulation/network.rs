@@ -15,6 +15,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io::{self, ErrorKind, IoSliceMut},
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    num::NonZeroU64,
     pin::Pin,
     sync::Arc,
     task::{self, Poll, Waker},
@@ -26,6 +27,8 @@ const RECEIVE_QUEUE_MAX: usize = 1024;
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// The extra delay of a reordered packet is at most this.
 const REORDER_WINDOW: Duration = Duration::from_millis(30);
+/// A link with limited bandwidth drops packets that would wait for longer than this.
+const LINK_QUEUE: Duration = Duration::from_millis(50);
 
 pub(super) fn ip_of(machine: NodeId) -> IpAddr {
     let [high, low] = machine.0.to_be_bytes();
@@ -80,6 +83,10 @@ pub(super) struct Network {
     in_flight: BTreeMap<(Duration, u64), Packet>,
     sent: u64,
     ports_assigned: u16,
+    /// Bytes per second between any two machines, in each direction.
+    pub(super) bandwidth: Option<NonZeroU64>,
+    /// When each link has sent the packets in its queue.
+    busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
     /// Each with the ID of its fault.
     pub(super) rules: Vec<(u64, Rule)>,
 }
@@ -108,6 +115,17 @@ impl Network {
             }
         }
         let (from, to) = (packet.from, packet.to);
+        if let Some(bandwidth) = self.bandwidth {
+            let busy_until = self.busy_until.entry((from.ip(), to.ip())).or_default();
+            let queued = busy_until.saturating_sub(state.elapsed());
+            if queued > LINK_QUEUE {
+                return;
+            }
+            let sending =
+                Duration::from_nanos(packet.payload.len() as u64 * 1_000_000_000 / bandwidth);
+            *busy_until = state.elapsed() + queued + sending;
+            delay += queued;
+        }
         let mut enqueue = |delay, payload| {
             self.sent += 1;
             let key = (state.elapsed() + delay, self.sent);

@@ -14,6 +14,7 @@ use std::{
     error::Error,
     fmt, io,
     net::SocketAddr,
+    num::NonZeroU64,
     ops::RangeInclusive,
     path::{Path, PathBuf},
     rc::Rc,
@@ -131,6 +132,12 @@ impl World {
     #[must_use]
     pub fn random(&self, range: RangeInclusive<u64>) -> u64 {
         self.0.state.random(range)
+    }
+
+    /// Limits the link between any two machines, in each direction. This is no fault, so it outlasts
+    /// [`heal`](Self::heal).
+    pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
+        lock(&self.0.state.network).bandwidth = bytes_per_second;
     }
 
     /// Adds a line to the trace.

@@ -49,6 +49,10 @@ pub(crate) struct SimFlags {
     #[arg(long, value_name = "BUG", requires = "whole_node", value_parser = planted_bug())]
     pub(crate) plant: Option<NodeBug>,
 
+    /// Fail if no seed reaches one of the situations that the output lists; needs some hundred seeds
+    #[arg(long, requires = "whole_node")]
+    pub(crate) require_situations: bool,
+
     /// Number of seeds to run, starting at `--first-seed`
     #[arg(long, value_name = "N", default_value_t = 1000, conflicts_with = "seed",
           value_parser = value::count::<u64>(1..=u64::MAX))]
@@ -67,7 +71,8 @@ pub(crate) struct SimFlags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=15))]
     pub(crate) nodes: Option<u16>,
 
-    /// Client operations per run
+    /// Client operations per run. From 200 on, a third of the whole-node runs continue with further
+    /// phases
     #[arg(long, value_name = "N", default_value_t = 200,
           value_parser = value::count::<u32>(1..=1_000_000))]
     pub(crate) operations: u32,

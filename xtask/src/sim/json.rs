@@ -94,6 +94,8 @@ pub(crate) struct WholeNode {
     pub(crate) real_seconds: f64,
     /// A hash of the packets, file operations and logs of all seeds, in hexadecimal.
     pub(crate) digest: String,
+    /// How many seeds have reached each situation that applies to this kind of cluster.
+    pub(crate) situations: BTreeMap<String, u64>,
 }
 
 impl Violation {
@@ -114,6 +116,13 @@ impl Run {
     pub(crate) fn never_checked(&self) -> Vec<&str> {
         let idle = self.checks.iter().filter(|(_, times)| **times == 0);
         idle.map(|(property, _)| property.as_str()).collect()
+    }
+
+    /// Situations that no whole-node seed has reached.
+    pub(crate) fn never_reached(&self) -> Vec<&str> {
+        let situations = self.whole_node.iter().flat_map(|run| &run.situations);
+        let missed = situations.filter(|(_, seeds)| **seeds == 0);
+        missed.map(|(situation, _)| situation.as_str()).collect()
     }
 
     /// Kinds of fault that were asked for and never took effect.
@@ -181,6 +190,7 @@ impl fmt::Display for Run {
             simulated_seconds,
             real_seconds,
             digest,
+            ..
         }) = &self.whole_node
         {
             writeln!(
@@ -195,6 +205,13 @@ impl fmt::Display for Run {
         writeln!(f, "  properties checked  {}", counts(&self.checks))?;
         if !self.operator.is_empty() {
             writeln!(f, "  operator  {}", counts(&self.operator))?;
+        }
+        if let Some(whole_node) = &self.whole_node {
+            writeln!(
+                f,
+                "  seeds that reached  {}",
+                counts(&whole_node.situations)
+            )?;
         }
         for violation in &self.violations {
             violation.show("VIOLATED", f)?;

@@ -26,7 +26,7 @@ use consensus_core::{
 };
 use json::{Assumptions, Run, Simulation, WholeNode};
 use seeds::Tally;
-use std::{any::Any, ops::Range, rc::Rc, time::Duration};
+use std::{any::Any, collections::BTreeMap, ops::Range, rc::Rc, time::Duration};
 use twophase::TwoPhase;
 use whole_node::Launcher;
 
@@ -107,6 +107,11 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         status = FAILED;
     }
     for run in &all.runs {
+        let missed = run.never_reached().join(", ");
+        if flags.require_situations && !missed.is_empty() {
+            crate::output::eshowln!("no seed of {} reached: {missed}", run.algorithm);
+            status = FAILED;
+        }
         if let Some(why) = run.shows_nothing() {
             crate::output::eshowln!("nothing is shown about {}: {why}", run.algorithm);
             status = FAILED;
@@ -410,6 +415,7 @@ impl AlgorithmRun<'_> {
         let (title, seeds) = (variant::name(name, self.options), self.seeds());
         let mut progress = Progress::new(&title, seeds.end - seeds.start, "seeds");
         let (mut simulated, mut digest) = (Duration::ZERO, 0_u64);
+        let mut situations = BTreeMap::<String, u64>::new();
         let spent = seeds::each(
             seeds,
             whole_node::concurrent_seeds_max(),
@@ -428,6 +434,9 @@ impl AlgorithmRun<'_> {
                 simulated += result.elapsed;
                 // A sum, because seeds finish in any order.
                 digest = digest.wrapping_add(result.outcome.trace_hash);
+                for (situation, is_reached) in result.situations {
+                    *situations.entry(situation.to_owned()).or_default() += u64::from(is_reached);
+                }
                 tally.add_procedures(result.procedures);
                 tally.add(result.outcome);
                 progress.at(
@@ -446,6 +455,7 @@ impl AlgorithmRun<'_> {
             simulated_seconds: simulated.as_secs_f64(),
             real_seconds: spent.as_secs_f64(),
             digest: format!("{digest:016x}"),
+            situations,
         });
         self.report(run, progress);
     }

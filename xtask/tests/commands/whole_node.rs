@@ -66,7 +66,9 @@ fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
 #[test]
 fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
     for (bug, algorithm) in [("other-members", "paxos"), ("late-sequence", "raft")] {
-        let line = format!("sim --whole-node --algorithm {algorithm} --seeds 10 --plant {bug}");
+        let line = format!(
+            "sim --whole-node --algorithm {algorithm} --seeds 10 --operations 199 --plant {bug}"
+        );
         let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{stderr}");
@@ -95,4 +97,17 @@ fn a_limit_of_the_machine_is_not_a_violation() {
         assert_eq!(output.status.code(), Some(status), "{output:?}");
         assert!(!text(&output.stdout).contains("VIOLATED"), "{output:?}");
     }
+}
+
+#[test]
+fn a_required_situation_that_no_seed_reaches_fails_the_command() {
+    let line = "sim --whole-node --algorithm paxos --seeds 1 --nodes 1 --operations 10 --faults none \
+                --require-situations";
+    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(
+        stderr.contains("two initial members") && !stderr.contains("one initial member"),
+        "{stderr}"
+    );
 }

@@ -5,19 +5,21 @@ use super::{
     backups::{BackupFile, TakenBackup},
     clients::{self, History},
     cluster::{Cluster, setup_failed},
+    starter::Application,
     violation,
 };
 use bytes::Bytes;
-use consensus_core::{GroupId, NodeId, Time, Violation, Wire as _, kv};
+use consensus_core::{Contract, GroupId, NodeId, Time, Violation, Wire as _, kv};
 use net_quic::{
     Client, ClusterDir,
     backup::{Backup, GroupsBackup},
     explain,
     recovery::{RecoveryOptions, Source},
 };
-use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until every member of every group has applied the same prefix of the log and knows the
 /// operator's membership, and compares their states.
@@ -47,28 +49,83 @@ pub(super) async fn replicas_converge(cluster: &Cluster) -> Result<(), Violation
         }
         cluster.count_check("convergence", 1);
         cluster.replicas.compare(cluster, group, &members)?;
-        // The operator's own check must never raise a false alarm.
-        if let Ok(report) = operator.group(group).compare_checksums(LIVENESS).await {
-            if !report.diverged().is_empty() {
-                return Err(violation("equal_checksums", format!("{report:?}")));
-            }
-            cluster.count_check("equal_checksums", report.all_agree().into());
+        checksums_agree(cluster, &operator.group(group)).await?;
+        if cluster.launcher.application() != Application::BuiltInService {
+            leader_task_follows_leader(cluster, &operator, group).await?;
         }
     }
     Ok(())
 }
 
+/// Repeats `check` until it passes. It must do so within the liveness bound.
+async fn eventually(
+    cluster: &Cluster,
+    property: &'static str,
+    check: impl AsyncFn() -> Result<(), String>,
+) -> Result<(), Violation> {
+    let deadline = cluster.world.elapsed() + LIVENESS;
+    while let Err(detail) = check().await {
+        if cluster.world.elapsed() >= deadline {
+            return Err(violation(property, detail));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    cluster.count_check(property, 1);
+    Ok(())
+}
+
+/// The operator's own check must never raise a false alarm, and must reach a verdict.
+async fn checksums_agree(cluster: &Cluster, group: &Client) -> Result<(), Violation> {
+    const PROPERTY: &str = "equal_checksums";
+    let check = async || {
+        let report = group
+            .compare_checksums(LIVENESS)
+            .await
+            .map_err(|error| explain(&error))?;
+        if !report.diverged().is_empty() {
+            cluster.report(PROPERTY, format!("{report:?}"));
+        }
+        report
+            .unknown()
+            .is_empty()
+            .then_some(())
+            .ok_or_else(|| format!("{report:?}"))
+    };
+    eventually(cluster, PROPERTY, check).await
+}
+
+/// The task of `while_leading` must have started on the leader, and been cancelled everywhere else.
+async fn leader_task_follows_leader(
+    cluster: &Cluster,
+    operator: &Client,
+    group: GroupId,
+) -> Result<(), Violation> {
+    let check = async || {
+        let status = operator
+            .group(group)
+            .status(cluster.members()[0], STATUS_TIMEOUT)
+            .await;
+        let leader = status.map_err(|error| error.to_string())?.leader();
+        match &cluster.replicas.leader_tasks(group)[..] {
+            [node] if Some(*node) == leader => Ok(()),
+            nodes => Err(format!(
+                "group {group}: {leader:?} leads, and the task runs on {nodes:?}"
+            )),
+        }
+    };
+    eventually(cluster, "leader_task_follows_leader", check).await
+}
+
 /// The applied index and the voters that a node reports.
 async fn view(group: &Client, node: NodeId) -> Result<(u64, Vec<NodeId>), String> {
-    let status = group.inspect(node, Duration::from_secs(2)).await;
-    let status = status.map_err(|error| error.to_string())?;
-    let status: Value = serde_json::from_str(&status).map_err(|error| error.to_string())?;
-    let applied = status["log"]["applied"].as_u64().ok_or("no log")?;
-    let voters = status["members"]["voters"].as_array().ok_or("no members")?;
-    let ids = voters.iter().filter_map(|voter| voter["node"].as_u64());
-    let mut voters: Vec<_> = ids.map(|id| NodeId(id as u16)).collect();
+    let status = group
+        .status(node, STATUS_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    let voters = status.members().ok_or("no members")?.voters.iter();
+    let mut voters: Vec<_> = voters.map(|voter| NodeId(voter.node)).collect();
     voters.sort_unstable();
-    Ok((applied, voters))
+    Ok((status.log().ok_or("no log")?.applied, voters))
 }
 
 /// Restores `backup` into a new cluster. Its contents must be explainable as reads of the old
@@ -157,6 +214,12 @@ pub(super) async fn compare(
             history.add_read(group, during(), read, at_position(result, position));
         }
         history.workload(group).judge().map_err(rename)?;
+    }
+    if successor.launcher.contract() == Contract::ReplicatedLog {
+        if successor.has_faults && successor.one_in(3) {
+            super::availability::keeps_new_writes(successor).await?;
+        }
+        replicas_converge(successor).await.map_err(rename)?;
     }
     successor.count_check(property, 1);
     successor.stop().await;

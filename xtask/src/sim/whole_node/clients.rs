@@ -25,6 +25,9 @@ use tokio::{
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Clients with a mean pause of at most this many milliseconds are never idle.
+const BUSY_THINK: u64 = 10;
+
 /// The checker's ID for the client that reads the final state or a restored one.
 const AUDITOR: u32 = 1000;
 
@@ -126,47 +129,9 @@ pub(super) async fn run(
         join_all(tasks).await;
         Ok(())
     };
-    try_join(users, write_large_values(cluster, &shared, end))
+    try_join(users, super::large_values::write(cluster, &shared, end))
         .await
         .map(drop)
-}
-
-/// Writes keys that the checker ignores, so that messages span packets, logs span segments and
-/// snapshots take time.
-async fn write_large_values(
-    cluster: &Cluster,
-    client: &Client,
-    end: Duration,
-) -> Result<(), Violation> {
-    if cluster.launcher.contract() != Contract::ReplicatedLog
-        || !cluster.has_huge_values && cluster.one_in(2)
-    {
-        return Ok(());
-    }
-    let pool = |group| client.group(group).session_pool(Duration::from_secs(2));
-    let pools: Vec<_> = cluster.groups().into_iter().map(pool).collect();
-    while cluster.world.elapsed() < end {
-        let key = format!("large {}", cluster.random(1..=8));
-        let bytes = match cluster.has_huge_values {
-            true => 32 << 10 << cluster.random(0..=4),
-            false => 256 << cluster.random(0..=7),
-        };
-        let put = kv::put(key.as_bytes(), &vec![b'x'; bytes]);
-        // Sometimes all groups at once, so that they compete for the links and the disk.
-        let (chosen, is_burst) = (cluster.pick(&cluster.groups()), cluster.one_in(8));
-        let targets = pools.iter().zip(cluster.groups());
-        let targets = targets.filter(|(_, group)| is_burst || *group == chosen);
-        let copies = if is_burst { 4 } else { 1 };
-        let targets = targets.flat_map(|(pool, _)| std::iter::repeat_n(pool, copies));
-        join_all(targets.map(|pool| pool.call(put.clone()))).await;
-        if is_burst {
-            // More responses than a connection holds at a time.
-            let get = kv::encode(&kv::Operation::Get { key: key.into() });
-            join_all((0..6).map(|_| pools[chosen.0 as usize].call(get.clone()))).await;
-        }
-        sleep(Duration::from_millis(cluster.random(0..=400))).await;
-    }
-    Ok(())
 }
 
 struct User {
@@ -189,7 +154,11 @@ impl User {
         let mut open: Option<Session> = None;
         while cluster.world.elapsed() < end {
             // Sometimes long enough for an idle group to quiesce.
-            let longest = if rng.one_in(1, 100) { 3000 } else { 2 * think };
+            let longest = if think > BUSY_THINK && rng.one_in(1, 100) {
+                3000
+            } else {
+                2 * think
+            };
             sleep(Duration::from_millis(rng.within(0..=longest))).await;
             if rng.one_in(1, 200)
                 && let Ok(identity) = cluster.dir.identity(Role::Client)
@@ -344,8 +313,7 @@ pub(super) async fn read_once(
     };
     let result = timeout(LIVENESS, attempts).await.ok().flatten();
     result.ok_or_else(|| {
-        let detail =
-            format!("no read succeeds in {LIVENESS:?} without faults; last response: {last}");
+        let detail = format!("no read succeeds in {LIVENESS:?}; last response: {last}");
         violation("liveness", detail)
     })
 }

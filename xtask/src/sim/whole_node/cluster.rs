@@ -3,13 +3,14 @@
 use super::{
     Settings, Tally, databases::Databases, program::Launcher, replica::Replicas, violation,
 };
-use consensus_core::{Contract, DiskId, GroupId, NodeId, Violation};
-use net_quic::{Client, ClusterDir, explain, node::Joins, simulation::World};
+use consensus_core::{Contract, DiskId, GroupId, NodeId, Violation, fault::FaultKind};
+use net_quic::{Client, ClusterDir, Role, explain, node::Joins, simulation::World};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     error::Error,
     net::SocketAddr,
+    num::NonZeroU64,
     ops::RangeInclusive,
     path::Path,
     rc::Rc,
@@ -67,6 +68,12 @@ pub(crate) struct Cluster {
     pub(super) has_links: bool,
     /// Whether clients write so much that the logs exceed their memory limit.
     pub(super) has_huge_values: bool,
+    /// The large values whose writes were acknowledged.
+    pub(super) large_keys: RefCell<BTreeSet<(GroupId, u64)>>,
+    /// The disks were not named, and may not all be confirmed yet.
+    pub(super) is_bootstrapping: Cell<bool>,
+    /// Whether the machines of this cluster's successors may fail.
+    pub(super) has_faults: bool,
     pub(super) replicas: Replicas,
     pub(super) databases: Databases,
     pub(super) tally: Rc<RefCell<Tally>>,
@@ -91,11 +98,63 @@ impl Cluster {
         let cluster = Self {
             hosted: settings.groups,
             shards: settings.shards,
+            has_faults: settings.faults.is_none(),
             has_links: world.random(1..=3) == 1,
             has_huge_values: has_log && world.random(1..=10) == 1,
             ..Self::new(world, launcher, (dir, path), nodes, tally)
         };
+        cluster.tally.borrow_mut().reachable = cluster.reachable_situations();
+        cluster.draw_conditions()?;
         Ok(cluster.start(0))
+    }
+
+    /// Varies the disks and links of a cluster that has not been started.
+    fn draw_conditions(&self) -> Result<(), Violation> {
+        match self.initial_members.len() {
+            1 => self.reach("one initial member"),
+            2 => self.reach("two initial members"),
+            _ => {}
+        }
+        // Both delay messages, which an algorithm for synchronous networks does not tolerate.
+        if !self.launcher.tolerates(FaultKind::Slow) {
+            return Ok(());
+        }
+        if self.one_in(4) {
+            self.reach("unnamed disks");
+            self.is_bootstrapping.set(true);
+            for node in &self.initial_members {
+                std::fs::remove_dir_all(self.dir.data(*node)).map_err(setup_failed)?;
+                self.format(*node)?;
+            }
+        }
+        if self.one_in(5) {
+            self.reach("limited bandwidth");
+            let slowest = if self.has_huge_values {
+                2 << 20
+            } else {
+                128 << 10
+            };
+            self.world
+                .set_bandwidth(NonZeroU64::new(slowest << self.random(0..=3)));
+        }
+        Ok(())
+    }
+
+    /// Creates a blank data directory for `node`.
+    pub(super) fn format(&self, node: NodeId) -> Result<DiskId, Violation> {
+        let identity = self.dir.identity(Role::Operator).map_err(setup_failed)?;
+        net_quic::node::init(&self.dir.data(node), identity.name().cluster, node)
+            .map_err(setup_failed)
+    }
+
+    /// What a start is told about a replica that has joined: sometimes nothing, once its directory
+    /// has a record.
+    pub(super) fn draw_joins(&self, node: NodeId, group: GroupId, joins: Joins) -> Joins {
+        if matches!(Joins::stored(&self.dir.data(node), group), Ok(Some(_))) && self.one_in(2) {
+            self.reach("start without joins");
+            return Joins::Founds;
+        }
+        joins
     }
 
     /// A cluster of single-group nodes that has not been started.
@@ -125,6 +184,9 @@ impl Cluster {
             faults_end: Cell::default(),
             has_links: false,
             has_huge_values: false,
+            large_keys: RefCell::default(),
+            is_bootstrapping: Cell::new(false),
+            has_faults: false,
             replicas: Replicas::default(),
             databases: Databases::default(),
             tally,
@@ -149,6 +211,7 @@ impl Cluster {
         let cluster = Self {
             hosted,
             shards: self.shards,
+            has_faults: self.has_faults,
             ..Self::new(&self.world, launcher, (dir, path), nodes, tally)
         };
         Ok(cluster.start(generation))
@@ -251,7 +314,7 @@ impl Cluster {
         self.current_dir().operator().map_err(setup_failed)
     }
 
-    fn current_dir(&self) -> ClusterDir {
+    pub(super) fn current_dir(&self) -> ClusterDir {
         self.dir.clone().with_contacts(self.addresses())
     }
 

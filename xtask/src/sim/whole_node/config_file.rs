@@ -62,12 +62,14 @@ impl Cluster {
             self.groups().len(),
             config.address
         );
-        // Members that joined later are listed too, as they are at every start. A reload logs that
-        // as a change of the initial members, but applies the addresses.
-        for (peer, address) in self.addresses() {
-            if peer != node || self.initial_members.contains(&node) {
-                let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
-            }
+        let addresses = self.addresses();
+        for peer in &self.initial_members {
+            // A removed initial member stays in the file.
+            let address = addresses
+                .get(peer)
+                .copied()
+                .unwrap_or(self.world.address(*peer));
+            let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
         }
         fs::write(self.config_file(node), text).expect("the run's directory is writable");
     }

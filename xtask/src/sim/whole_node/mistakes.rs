@@ -30,7 +30,7 @@ pub(super) fn make<A: Runnable>(
     let has_peers = settings.members.len() > 1 && settings.joins == Joins::Founds;
     settings.members.retain(|member, _| *member == node);
     // A replicated log keeps its own membership, and ignores the list after the first start.
-    let has_record = !cluster.has_logs();
+    let has_record = !cluster.has_logs() && !cluster.is_bootstrapping.get();
     (has_peers && has_record).then_some("a start without the other initial members")
 }
 

@@ -4,6 +4,7 @@
 //! faults are injected and an operator changes the cluster. After the faults have ended, the
 //! cluster must serve again, its replicas must converge, and its backups must restore.
 
+mod availability;
 mod backups;
 mod changed_settings;
 mod checks;
@@ -13,13 +14,18 @@ mod config_file;
 mod copies;
 mod damage;
 mod databases;
+mod embedded;
 mod groups;
+mod large_values;
+mod lost_disks;
 mod mistakes;
 mod monitoring;
 mod operator;
+mod phases;
 mod program;
 mod recovery;
 mod replica;
+mod situations;
 mod space;
 mod starter;
 mod true_readiness;
@@ -34,14 +40,13 @@ use consensus_core::{
     platform::NodeBug,
     sim::{self, Chance},
 };
-use futures_util::future::{join, try_join};
 use net_quic::simulation::{Failure, Simulation, World};
 use operator::Operator;
 use rustix::io::Errno;
 use starter::Application;
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -83,11 +88,22 @@ pub(super) struct Settings {
     pub(super) planted_bug: Option<NodeBug>,
 }
 
+impl Settings {
+    /// Whether the command line permits this kind of fault, although the seed may not have drawn it.
+    fn allows(&self, kind: FaultKind) -> bool {
+        self.faults
+            .as_ref()
+            .is_none_or(|kinds| kinds.contains(&kind))
+    }
+}
+
 /// The result of a seed.
 pub(super) struct SeedResult {
     pub(super) outcome: sim::Outcome,
     /// How often the operator completed each procedure.
     pub(super) procedures: BTreeMap<&'static str, u64>,
+    /// Whether the run has reached each situation that applies to it.
+    pub(super) situations: BTreeMap<&'static str, bool>,
     pub(super) elapsed: Duration,
     pub(super) trace: Vec<String>,
 }
@@ -123,6 +139,8 @@ struct Tally {
     unknown: u64,
     checks: BTreeMap<&'static str, u64>,
     procedures: BTreeMap<&'static str, u64>,
+    reachable: Vec<&'static str>,
+    reached: BTreeSet<&'static str>,
     /// The first violation that a node's program has seen.
     violation: Option<Violation>,
 }
@@ -138,7 +156,7 @@ pub(super) fn run(
     launcher: &dyn Fn(u16, &mut Chance) -> Rc<dyn Launcher>,
 ) -> SeedResult {
     let mut rng = Chance::new(seed, 0);
-    let drawn_nodes = rng.pick(&[3, 3, 3, 3, 4, 5]).unwrap_or(3);
+    let drawn_nodes = rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5]).unwrap_or(3);
     let nodes = settings.nodes.unwrap_or(drawn_nodes);
     let launcher = launcher(nodes, &mut rng);
     let faults = settings.faults.clone().unwrap_or_else(|| {
@@ -176,6 +194,7 @@ pub(super) fn run(
         violation => (None, violation),
     };
     let tally = tally.take();
+    let situations = tally.situations();
     let outcome = sim::Outcome {
         seed,
         nodes: nodes.into(),
@@ -193,6 +212,7 @@ pub(super) fn run(
     SeedResult {
         outcome,
         procedures: tally.procedures,
+        situations,
         elapsed: run.elapsed,
         trace: run.trace,
     }
@@ -227,27 +247,10 @@ async fn scenario(
     settings: &Settings,
     faults: &[FaultKind],
 ) -> Result<(), Violation> {
-    let world = &cluster.world;
     let history = Rc::new(History::new(cluster));
-    // The clients spread their operations over this time.
-    let duration = Duration::from_millis(settings.operations * world.random(20..=60));
-    let (injected, caused): (Vec<_>, Vec<_>) =
-        faults.iter().partition(|kind| World::FAULTS.contains(kind));
-    cluster.faults_end.set(world.elapsed() + duration);
-    let has_databases = cluster.launcher.application() == Application::Database;
-    let users = async {
-        match has_databases {
-            true => databases::run_clients(cluster, settings.operations, duration).await,
-            false => clients::run(cluster, &history, settings.operations, duration).await,
-        }
-    };
-    let load = join(users, world.inject_random_faults(&injected, duration));
-    let load = async { load.await.0 };
     let mut operator = Operator::new(cluster, &history);
-    let ((), backup) = try_join(load, operator.run(&caused, &injected)).await?;
-    world.heal();
-    monitoring::nodes_become_ready(cluster).await?;
-    if has_databases {
+    let backup = phases::run(cluster, &history, &mut operator, settings, faults).await?;
+    if cluster.launcher.application() == Application::Database {
         return databases::check(cluster).await;
     }
     // A short-lived certificate may still expire, and the procedures below expect no faults.
@@ -264,6 +267,13 @@ async fn scenario(
             groups::stop_one_while_another_writes(cluster).await?;
         }
     }
+    if is_calm && cluster.one_in(3) {
+        availability::majority_serves(cluster, &history, settings).await?;
+    }
+    if is_calm && cluster.may_lose_one() && cluster.one_in(4) {
+        lost_disks::admitted_disk_is_kept(cluster, &operator).await?;
+    }
+    large_values::read_back(cluster).await?;
     clients::read_final_state(cluster, &history).await?;
     if cluster.launcher.contract() == Contract::ReplicatedLog {
         checks::replicas_converge(cluster).await?;

@@ -44,7 +44,7 @@ impl Scraper {
 
 /// Waits until all members report that they are ready, as they must once the faults have ended.
 pub(super) async fn nodes_become_ready(cluster: &Cluster) -> Result<(), Violation> {
-    let deadline = cluster.world.elapsed() + LIVENESS;
+    let deadline = cluster.world.elapsed().max(cluster.faults_end.get()) + LIVENESS;
     cluster.readiness.borrow_mut().clear();
     loop {
         let reports = cluster.readiness.borrow().clone();

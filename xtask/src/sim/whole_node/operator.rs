@@ -10,7 +10,7 @@ use super::{
     clients::History,
     cluster::{Cluster, MEMBERS_MAX, NodeConfig, Signal, setup_failed},
     config_file::Edit,
-    damage, violation,
+    damage, embedded, violation,
 };
 use consensus_core::{
     Contract, GroupId, NodeId, Violation,
@@ -19,10 +19,11 @@ use consensus_core::{
     runtime::Management,
 };
 use consensus_node::node::{Rejoin, config::Config};
+use consensus_node::operate::add_member;
 use net_quic::{
     Client, ClusterCa, HostAddress, Role, member,
     membership::{Change, ChangeOptions},
-    node::{self, Joins},
+    node::Joins,
 };
 use std::{fmt::Display, fs, rc::Rc, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -33,8 +34,6 @@ const COMMAND: Duration = Duration::from_secs(5);
 pub(super) struct Operator<'a> {
     cluster: &'a Rc<Cluster>,
     history: &'a History,
-    /// When the faults end.
-    end: Duration,
     newest_node: NodeId,
     backup: Option<TakenBackup>,
 }
@@ -44,7 +43,6 @@ impl<'a> Operator<'a> {
         Self {
             cluster,
             history,
-            end: cluster.faults_end.get(),
             newest_node: NodeId(cluster.members().len() as u16),
             backup: None,
         }
@@ -60,7 +58,7 @@ impl<'a> Operator<'a> {
         let cluster = self.cluster;
         loop {
             sleep(Duration::from_millis(cluster.random(0..=2000))).await;
-            if cluster.world.elapsed() >= self.end {
+            if cluster.world.elapsed() >= cluster.faults_end.get() {
                 return Ok(self.backup.take());
             }
             if cluster.has_links && cluster.one_in(3) {
@@ -160,9 +158,9 @@ impl<'a> Operator<'a> {
         command: impl AsyncFn(Client) -> Result<T, E>,
     ) -> Result<T, Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
-        let deadline = self.end.max(world.elapsed()) + LIVENESS;
+        let deadline = cluster.faults_end.get().max(world.elapsed()) + LIVENESS;
         loop {
-            let is_interrupted = world.elapsed() < self.end && cluster.one_in(4);
+            let is_interrupted = world.elapsed() < cluster.faults_end.get() && cluster.one_in(4);
             let within = match is_interrupted {
                 true => Duration::from_millis(cluster.random(1..=100)),
                 false => deadline.saturating_sub(world.elapsed()),
@@ -199,26 +197,61 @@ impl<'a> Operator<'a> {
         self.persist(name, command).await
     }
 
-    fn format(&self, node: NodeId) -> Result<consensus_core::DiskId, Violation> {
-        let dir = &self.cluster.dir;
-        let id = dir
-            .identity(Role::Operator)
-            .map_err(setup_failed)?
-            .name()
-            .cluster;
-        node::init(&dir.data(node), id, node).map_err(setup_failed)
+    /// Takes a backup, whose snapshot lists only the initial members, and grows to three members.
+    pub(super) async fn grow(&mut self) -> Result<(), Violation> {
+        self.back_up().await?;
+        while self.cluster.members().len() < 3 {
+            self.cause(FaultKind::Add).await?;
+        }
+        Ok(())
+    }
+
+    /// Tries a few procedures in a row.
+    pub(super) async fn maintain(&mut self, kinds: &[FaultKind]) -> Result<(), Violation> {
+        for _ in 0..kinds.len().min(3) {
+            self.cause(self.cluster.pick(kinds)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn wipe(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        cluster.world.crash(cluster.config(node).machine).await;
+        fs::remove_dir_all(cluster.dir.data(node)).map_err(setup_failed)
     }
 
     async fn lose_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
-        world.crash(cluster.config(node).machine).await;
-        fs::remove_dir_all(cluster.dir.data(node)).map_err(setup_failed)?;
-        if cluster.one_in(3) {
+        self.wipe(node).await?;
+        let second = cluster.pick(&cluster.members());
+        if second != node && cluster.members().len() >= 5 && cluster.one_in(2) {
+            self.wipe(second).await?;
+            self.repair(second).await?;
+            cluster.reach("two lost disks");
+        }
+        // While it is cut off, the only initial member cannot tell this from a first start.
+        if cluster.initial_members != [node] && cluster.one_in(3) {
+            cluster.reach("blank disk started");
             world.note("operator: starts the blank disk without a readmission, by mistake");
-            self.format(node)?;
+            cluster.format(node)?;
             cluster.blank_disk.set(Some(node));
             self.run_with_bad_disk(node).await;
             cluster.blank_disk.set(None);
+        }
+        self.repair(node).await
+    }
+
+    /// Brings a stopped node back with the command or with the library. Both keep its disk if that
+    /// is intact and admitted.
+    pub(super) async fn repair(&self, node: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        if cluster.one_in(2)
+            && self
+                .persist("rejoin", async |_| embedded::rejoin(cluster, node).await)
+                .await?
+        {
+            cluster.count_procedure("rejoin");
+            return Ok(());
         }
         self.rejoin(node).await
     }
@@ -236,7 +269,11 @@ impl<'a> Operator<'a> {
             rejoin.groups = cluster.groups();
             anyhow::Ok(rejoin)
         };
-        let readmit = async |_| command()?.readmit(&|_| {}).await;
+        let readmit = async |_| {
+            let mut rejoin = command()?;
+            cluster.launcher.verify(cluster, &mut rejoin);
+            rejoin.readmit(&|_| {}).await
+        };
         let joins = self.persist("readmit", readmit).await?.joins.into();
         cluster.install(
             node,
@@ -251,7 +288,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Damages a file of a stopped node, lets the node run or fail for a while, and then
+    /// Damages a file of a node, lets the node run or fail for a while, and then
     /// replaces its disk.
     async fn damage_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
@@ -273,7 +310,7 @@ impl<'a> Operator<'a> {
             cluster.count_procedure("examine a damaged disk");
         }
         self.run_with_bad_disk(node).await;
-        self.rejoin(node).await
+        self.repair(node).await
     }
 
     async fn run_with_bad_disk(&self, node: NodeId) {
@@ -285,7 +322,57 @@ impl<'a> Operator<'a> {
         cluster.bad_disk.set(None);
     }
 
-    async fn add(&self, node: NodeId) -> Result<(), Violation> {
+    async fn add(&mut self, machine: NodeId) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let config = NodeConfig {
+            machine,
+            address: cluster.world.address(machine),
+            joins: Joins::New,
+        };
+        if embedded::may_join(cluster) {
+            embedded::join(cluster, machine).await?;
+            cluster.install(machine, config);
+        } else if cluster.hosted.is_none() && cluster.one_in(2) {
+            self.add_with_command(config).await?;
+        } else {
+            self.add_running(machine, config).await?;
+        }
+        cluster.count_procedure("add");
+        Ok(())
+    }
+
+    /// Runs `consensus-node members --add`, which chooses the node ID and creates the files.
+    async fn add_with_command(&mut self, config: NodeConfig) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        let file = cluster.config_file(cluster.pick(&cluster.members()));
+        let host = HostAddress::try_from(config.address).map_err(setup_failed)?;
+        let add = async |client| add_member(&client, &[GroupId(0)], &file, &host, COMMAND).await;
+        self.persist("add", add).await?;
+        // An interrupted command may have used up an ID. It leaves a marker.
+        let created = (config.machine.0..).map(NodeId);
+        let created: Vec<_> = created
+            .take_while(|node| cluster.config_file(*node).exists())
+            .collect();
+        let is_added = |node: &&NodeId| {
+            !cluster
+                .config_file(**node)
+                .with_extension("toml.begun")
+                .exists()
+        };
+        let Some((&node, &newest)) = created.iter().find(is_added).zip(created.last()) else {
+            return Err(violation(
+                "operator_completes",
+                "`members --add` has created no node",
+            ));
+        };
+        self.newest_node = newest;
+        cluster.install(node, config);
+        cluster.reach("members --add");
+        self.change("promote", Change::Promote(node)).await
+    }
+
+    /// Starts a node first, and then adds it.
+    async fn add_running(&self, node: NodeId, config: NodeConfig) -> Result<(), Violation> {
         let cluster = self.cluster;
         let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
         let file = |extension| cluster.path.join(format!("node-{node}.{extension}"));
@@ -293,19 +380,9 @@ impl<'a> Operator<'a> {
         identity
             .save(&file("pem"), &file("key"))
             .map_err(setup_failed)?;
-        let (disk, address) = (self.format(node)?, cluster.world.address(node));
-        cluster.install(
-            node,
-            NodeConfig {
-                machine: node,
-                address,
-                joins: Joins::New,
-            },
-        );
-        let new = member(node, disk, address);
-        self.change("add", Change::AddVoter(new)).await?;
-        cluster.count_procedure("add");
-        Ok(())
+        let new = member(node, cluster.format(node)?, config.address);
+        cluster.install(node, config);
+        self.change("add", Change::AddVoter(new)).await
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), Violation> {
@@ -316,6 +393,15 @@ impl<'a> Operator<'a> {
         cluster.world.crash(cluster.config(node).machine).await;
         cluster.nodes.borrow_mut().remove(&node);
         fs::remove_file(cluster.config_file(node)).map_err(setup_failed)?;
+        // Clients would keep contacting a node that `ClusterDir::join` has added.
+        let _ = fs::remove_file(cluster.config_file(node).with_extension("joined"));
+        if !cluster
+            .members()
+            .iter()
+            .any(|member| cluster.initial_members.contains(member))
+        {
+            cluster.reach("no initial member left");
+        }
         cluster.count_procedure("remove");
         Ok(())
     }

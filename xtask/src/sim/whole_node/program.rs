@@ -20,7 +20,7 @@ use consensus_core::{
 };
 use consensus_node::{
     Shipped,
-    node::{Reloader, config::Config},
+    node::{Rejoin, Reloader, config::Config},
 };
 use futures_util::future::{LocalBoxFuture, select_all};
 use net_quic::{
@@ -29,7 +29,9 @@ use net_quic::{
     recovery::{self, HostSurvivor, RecoveryError, RecoveryOptions, Source, Survivor},
     simulation::Node,
 };
-use std::{cell::Cell, error::Error, net::SocketAddr, path::Path, rc::Rc, time::Duration};
+use std::{
+    any::Any, cell::Cell, error::Error, net::SocketAddr, path::Path, rc::Rc, time::Duration,
+};
 use tokio::{
     sync::mpsc,
     time::{interval, timeout},
@@ -45,6 +47,10 @@ pub(crate) trait Launcher {
     fn tolerates(&self, kind: FaultKind) -> bool;
     /// Whether every quorum is a majority, so that any one node may be replaced.
     fn has_majority_quorums(&self) -> bool;
+    /// The algorithm's options, as a node may have them.
+    fn options(&self, cluster: &Cluster) -> Box<dyn Any>;
+    /// Calls [`Rejoin::verify`].
+    fn verify(&self, cluster: &Cluster, rejoin: &mut Rejoin);
     fn serve<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -134,7 +140,8 @@ impl<A: Runnable> Program<A> {
             *address = settings.contacts.remove(member).unwrap_or(*address);
         }
         settings.contacts.remove(&node);
-        (settings.joins, settings.listen) = (config.joins, Some(config.address));
+        settings.joins = cluster.draw_joins(node, GroupId(0), config.joins);
+        settings.listen = Some(config.address);
         settings.protocol = self.draw_options(cluster);
         draw_runtime(cluster, &mut settings.runtime);
         draw_transport(cluster, &mut settings.limits);
@@ -149,6 +156,21 @@ impl<A: Runnable> Program<A> {
     ) -> Result<(Option<Host>, Vec<AnyReplica<A>>), StartError> {
         let mut settings = self.settings(cluster, node)?;
         settings.link = link;
+        // The server's hosts have no group 0. For the only initial member, it needs the peers that
+        // `--rejoin` adds to the file, which this operator does not keep.
+        let suits_server = self.application == Application::BuiltInService
+            && cluster.hosted.is_none()
+            && cluster.initial_members != [node];
+        if suits_server && cluster.one_in(2) {
+            cluster.write_config(node);
+            let file = cluster.config_file(node);
+            let started =
+                consensus_node::node::start::<A>(&file, settings.protocol, settings.link).await;
+            let replicas = started.map_err(|error| std::io::Error::other(format!("{error:#}")))?;
+            cluster.dir.keep_renewed(replicas.first());
+            cluster.reach("started by the server");
+            return Ok((None, vec![Box::new(replicas)]));
+        }
         if cluster.hosted.is_none() {
             return Ok((None, vec![(self.starter.single)(cluster, settings).await?]));
         }
@@ -172,6 +194,7 @@ impl<A: Runnable> Program<A> {
         let mut settings = ReplicaSettings::new(group, self.members.iter());
         settings.joins = cluster.config(host.id()).joins != Joins::Founds
             || cluster.replaced.borrow().contains(&(group, host.id()));
+        settings.joins &= cluster.draw_joins(host.id(), group, Joins::New) == Joins::New;
         settings.protocol = self.draw_options(cluster);
         draw_runtime(cluster, &mut settings.runtime);
         (self.starter.hosted)(cluster, host, settings).await
@@ -210,6 +233,12 @@ impl<A: Runnable> Program<A> {
             log.problem.take().map_or(Ok(()), Err)?;
             // A node that has joined does not count itself among the initial members.
             let is_initial = cluster.config(id).joins == Joins::Founds;
+            if cluster.initial_members == [id] && !is_initial {
+                // Only the directory knows which nodes stand in for the initial members.
+                let directory = node::OfflineDirectory::resolve(&log.dir)?;
+                directory.verify::<A>(&cluster.groups(), &self.draw_options(cluster))?;
+                return Ok(());
+            }
             let members = self.members.iter().filter(|node| is_initial || *node != id);
             let (members, options) = (&Members::new(members)?, &self.draw_options(cluster));
             // The same holds for a replaced replica, so its group would need another list.
@@ -299,6 +328,9 @@ impl<A: Runnable> Program<A> {
             );
             super::copies::maybe_take(cluster, id);
             cluster.readiness.borrow_mut().insert(id, readiness);
+            if first.snapshots().received > 0 {
+                cluster.reach("snapshot received");
+            }
             if cluster.one_in(30) {
                 scraper.scrape(
                     cluster,
@@ -377,6 +409,14 @@ impl<A: Runnable> Launcher for Program<A> {
             FaultKind::Slow | FaultKind::Slowdisk | FaultKind::Skew | FaultKind::Enospc
         );
         outside.is_empty() || !(outside.contains(&kind) || stalls || !sim::KINDS.contains(&kind))
+    }
+
+    fn options(&self, cluster: &Cluster) -> Box<dyn Any> {
+        Box::new(self.draw_options(cluster))
+    }
+
+    fn verify(&self, cluster: &Cluster, rejoin: &mut Rejoin) {
+        rejoin.verify::<A>(&self.draw_options(cluster));
     }
 
     fn has_majority_quorums(&self) -> bool {

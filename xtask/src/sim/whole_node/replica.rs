@@ -9,8 +9,8 @@ use consensus_core::{
 use net_quic::node::{LogProtocol, ReplicaNode};
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
-    future::ready,
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
     iter::{Chain, Once, once},
     sync::{Arc, Mutex},
     time::Duration,
@@ -26,6 +26,8 @@ struct GroupHistory {
     entries: BTreeMap<Index, (u64, Bytes, NodeId)>,
     /// The node that ran the leader's task in each epoch.
     leaders: BTreeMap<Epoch, NodeId>,
+    /// The epochs whose task is running.
+    running: BTreeSet<Epoch>,
     comparisons: u64,
     violation: Option<Violation>,
 }
@@ -33,6 +35,15 @@ struct GroupHistory {
 impl GroupHistory {
     fn report(&mut self, property: &'static str, detail: String) {
         self.violation.get_or_insert(violation(property, detail));
+    }
+}
+
+/// A task of `while_leading`, until it is cancelled or its process ends.
+struct LeaderTask(Arc<Mutex<GroupHistory>>, Epoch);
+
+impl Drop for LeaderTask {
+    fn drop(&mut self) {
+        lock(&self.0).running.remove(&self.1);
     }
 }
 
@@ -66,6 +77,8 @@ pub(super) struct Store {
     state: Mutex<State>,
     /// `None` for a state in memory.
     file: Option<Arc<Mutex<StateFile>>>,
+    /// For a state that is flushed in the background: what the next `make_durable` finds flushed.
+    flushing: Option<Mutex<State>>,
     history: Arc<Mutex<GroupHistory>>,
 }
 
@@ -115,7 +128,10 @@ impl StateMachine for Store {
 
     fn make_durable(&mut self) -> Option<Index> {
         let mut file = lock(self.file.as_ref()?);
-        file.durable = file.written.clone();
+        file.durable = match &self.flushing {
+            Some(flushing) => std::mem::replace(&mut *lock(flushing), file.written.clone()),
+            None => file.written.clone(),
+        };
         Some(file.durable.applied)
     }
 
@@ -180,6 +196,30 @@ impl Replicas {
         Arc::clone(self.histories.borrow_mut().entry(group).or_default())
     }
 
+    /// The only initial member on a blank disk has a log of its own, which it must not serve.
+    fn history_of(
+        &self,
+        cluster: &Cluster,
+        group: GroupId,
+        node: NodeId,
+    ) -> Arc<Mutex<GroupHistory>> {
+        match cluster.initial_members == [node] && cluster.blank_disk.get() == Some(node) {
+            true => Arc::default(),
+            false => self.history(group),
+        }
+    }
+
+    /// The nodes on which a task of `while_leading` is running.
+    pub(super) fn leader_tasks(&self, group: GroupId) -> Vec<NodeId> {
+        let history = self.history(group);
+        let history = lock(&history);
+        history
+            .running
+            .iter()
+            .map(|epoch| history.leaders[epoch])
+            .collect()
+    }
+
     /// The store of a replica that is starting. A state on disk is kept even if the node's disk
     /// was replaced, and may have rolled back as in a power failure.
     pub(super) fn open(&self, cluster: &Cluster, group: GroupId, node: NodeId) -> Shared<Store> {
@@ -188,17 +228,26 @@ impl Replicas {
         let file = is_on_disk.then(|| Arc::clone(files.entry((group, node)).or_default()));
         let state = file.as_ref().map(|file| {
             let mut file = lock(file);
+            // `ClusterDir::join` formats the disk after the state has been opened.
+            if let Some((_, disk @ None)) = &mut file.owner {
+                *disk = disk_of(cluster, node);
+            }
             if cluster.one_in(2) {
                 file.written = file.durable.clone();
             }
             file.written.clone()
         });
+        let flushing = state.clone().filter(|_| cluster.one_in(3));
+        if flushing.is_some() {
+            cluster.reach("lagging make_durable");
+        }
         let store = Shared::new(Store {
+            flushing: flushing.map(Mutex::new),
             node,
             disk: disk_of(cluster, node),
             state: Mutex::new(state.unwrap_or_default()),
             file,
-            history: self.history(group),
+            history: self.history_of(cluster, group, node),
         });
         let mut stores = self.stores.borrow_mut();
         stores.insert((group, node), store.clone());
@@ -210,6 +259,7 @@ impl Replicas {
         let file = Arc::clone(self.files.borrow().get(&(group, node))?);
         let state = Mutex::new(lock(&file).written.clone());
         Some(Store {
+            flushing: None,
             node,
             disk: disk_of(cluster, node),
             state,
@@ -238,17 +288,22 @@ impl Replicas {
         replica: &ReplicaNode<A>,
     ) {
         const PROPERTY: &str = "one_leader_task";
-        let (node, history) = (replica.id(), self.history(group));
+        let (node, history) = (replica.id(), self.history_of(cluster, group, replica.id()));
+        let shared = Arc::clone(&history);
         tokio::task::spawn_local(replica.while_leading(move |epoch| {
-            let mut history = lock(&history);
+            let task = LeaderTask(Arc::clone(&shared), epoch);
+            let mut history = lock(&shared);
+            history.running.insert(epoch);
             if let Some(first) = history.leaders.insert(epoch, node) {
                 history.report(PROPERTY, format!("nodes {first} and {node} lead {epoch:?}"));
             }
-            ready(())
+            async move {
+                let _running = task;
+                pending().await
+            }
         }));
         // Not always, because a group that keeps time never quiesces.
         if cluster.one_in(4) {
-            let history = self.history(group);
             let started = replica.keep_time(Duration::from_millis(700), move |tick| {
                 let mut history = lock(&history);
                 if history

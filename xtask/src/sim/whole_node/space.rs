@@ -103,6 +103,7 @@ pub(super) async fn small_volumes_suffice(
         return Ok(());
     }
     cluster.stop().await;
+    cluster.world.set_bandwidth(None);
     let small = SmallCluster::start(cluster)?;
     let has_snapshots = cluster.launcher.contract() == Contract::ReplicatedLog;
     let keys_max = CAPACITY / VALUE_BYTES;

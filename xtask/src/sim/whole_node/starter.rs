@@ -61,6 +61,18 @@ impl<A: LogProtocol> Replica<A> for ReplicaNode<A> {
     }
 }
 
+impl<A: Runnable> Replica<A> for consensus_node::node::Replicas<A> {
+    fn node(&self) -> &RunningNode<A> {
+        self.first()
+    }
+    fn wait(&mut self) -> LocalBoxFuture<'_, Result<(), runtime::NodeError>> {
+        Box::pin(self.wait())
+    }
+    fn shutdown(self: Box<Self>) -> LocalBoxFuture<'static, Result<(), runtime::NodeError>> {
+        Box::pin((*self).shutdown())
+    }
+}
+
 pub(super) type AnyReplica<A> = Box<dyn Replica<A>>;
 type StartHosted<A> =
     for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> Starting<'a, AnyReplica<A>>;
@@ -143,9 +155,12 @@ fn draw_log_limits(cluster: &Cluster, node: NodeId, group: GroupId) -> replicate
             false => 512 << cluster.random(0..=7),
         },
         reads_anywhere: cluster.one_in(2),
-        snapshot_growth_percent: cluster.pick(&[0, 50]),
         ..cluster.dir.log_limits()
     };
+    match cluster.one_in(3) {
+        true => cluster.reach("default snapshot growth"),
+        false => limits.snapshot_growth_percent = cluster.pick(&[0, 50]),
+    }
     mistakes::change_limits(cluster, node, group, &mut limits);
     limits
 }

@@ -1,0 +1,126 @@
+//! Checks that a cluster serves while a fault lasts, and that a restored one survives faults.
+
+use super::{
+    Settings,
+    clients::{self, History},
+    cluster::Cluster,
+    monitoring, violation,
+};
+use bytes::Bytes;
+use consensus_core::{
+    Contract, GroupId, NodeId, Violation, Wire as _,
+    fault::{Fault, Target},
+    kv,
+};
+
+/// Faults that take one machine out without disturbing the others.
+fn outages(cluster: &Cluster, node: NodeId) -> [Fault; 5] {
+    let target = Target::Node(cluster.config(node).machine);
+    [
+        Fault::Kill,
+        Fault::Lost,
+        Fault::Pause,
+        Fault::Isolate,
+        Fault::Mute,
+    ]
+    .map(|fault| fault(target))
+}
+
+/// Takes one node out, usually the leader. The others must serve before it returns. With shards,
+/// does so for every node, so that each shard is read from at least two of its replicas.
+pub(super) async fn majority_serves(
+    cluster: &Cluster,
+    history: &History,
+    settings: &Settings,
+) -> Result<(), Violation> {
+    const PROPERTY: &str = "majority_serves";
+    let (world, mut nodes) = (&cluster.world, cluster.members());
+    let has_quorums = cluster.has_logs() || cluster.launcher.contract() == Contract::Register;
+    if !has_quorums || !cluster.launcher.has_majority_quorums() || nodes.len() < 3 {
+        return Ok(());
+    }
+    if cluster.shards.is_none() {
+        let leader = nodes
+            .iter()
+            .find(|node| Some(cluster.config(**node).machine) == world.leader());
+        nodes = vec![
+            *leader
+                .filter(|_| !cluster.one_in(4))
+                .unwrap_or(&cluster.pick(&nodes)),
+        ];
+    }
+    for node in nodes {
+        let faults = outages(cluster, node);
+        let faults: Vec<_> = faults
+            .iter()
+            .filter(|fault| settings.allows(fault.kind()))
+            .collect();
+        if faults.is_empty() {
+            return Ok(());
+        }
+        let fault = cluster.pick(&faults);
+        world.inject(fault);
+        let served = async {
+            for group in cluster
+                .groups()
+                .into_iter()
+                .filter(|_| cluster.shards.is_none())
+            {
+                call(cluster, group, kv::put(b"m", b"1")).await?;
+            }
+            clients::read_final_state(cluster, history).await
+        };
+        served
+            .await
+            .map_err(|stalled| violation(PROPERTY, format!("under {fault}: {}", stalled.detail)))?;
+        cluster.count_check(PROPERTY, 1);
+        world.heal();
+        monitoring::nodes_become_ready(cluster).await?;
+    }
+    if cluster.shards.is_some() {
+        cluster.reach("shards read without each node");
+    }
+    Ok(())
+}
+
+/// Writes to a restored or recovered cluster, cuts the power of all its machines, and reads again.
+pub(super) async fn keeps_new_writes(cluster: &Cluster) -> Result<(), Violation> {
+    const PROPERTY: &str = "restored_cluster_keeps_writes";
+    let (world, members) = (&cluster.world, cluster.members());
+    if cluster.may_lose_one() {
+        world.inject(cluster.pick(&outages(cluster, cluster.pick(&members)).each_ref()));
+    }
+    let written = cluster.random(100..=999).to_string();
+    for group in cluster.groups() {
+        call(cluster, group, kv::put(b"r", written.as_bytes())).await?;
+    }
+    for node in members {
+        world.inject(&Fault::Lost(Target::Node(cluster.config(node).machine)));
+    }
+    world.heal();
+    for group in cluster.groups() {
+        let read = call(
+            cluster,
+            group,
+            kv::encode(&kv::Operation::Get { key: "r".into() }),
+        )
+        .await?;
+        match kv::Outcome::decode(read) {
+            Ok(kv::Outcome::Value { value, .. }) if value == written => {
+                cluster.count_check(PROPERTY, 1)
+            }
+            read => {
+                return Err(violation(
+                    PROPERTY,
+                    format!("wrote {written}, and read {read:?}"),
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Repeats a call until it has a result. Some nodes reject a key and value of over four bytes.
+async fn call(cluster: &Cluster, group: GroupId, body: Bytes) -> Result<Bytes, Violation> {
+    clients::read_once(&cluster.client()?.group(group), None, &body, &|_| true).await
+}

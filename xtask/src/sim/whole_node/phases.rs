@@ -1,0 +1,115 @@
+//! The main part of a run: phases with faults, and in long runs calm phases between them.
+//!
+//! Under faults few operations and procedures complete. Calm phases give the next faults a long log
+//! and a membership with a history.
+
+use super::{
+    Settings,
+    backups::TakenBackup,
+    clients::{self, History},
+    cluster::Cluster,
+    databases, lost_disks, monitoring,
+    operator::Operator,
+    situations::{DEEP_OPERATIONS, DEEP_PROCEDURES},
+    starter::Application,
+};
+use consensus_core::{Contract, Violation, fault::FaultKind};
+use futures_util::future::{join, try_join};
+use net_quic::simulation::World;
+use std::{rc::Rc, time::Duration};
+
+/// With fewer `--operations` than this, the default, no run is long.
+const LONG_FROM: u64 = 200;
+/// A long run ends after this many calm phases even if it is not deep yet.
+const CALM_PHASES_MAX: usize = 8;
+const CALM_PHASE: Duration = Duration::from_millis(1500);
+/// The faults whose remedy is a membership procedure.
+const MAINTENANCE: [FaultKind; 4] = [
+    FaultKind::Add,
+    FaultKind::Remove,
+    FaultKind::Readmit,
+    FaultKind::Wipe,
+];
+
+/// Returns the last backup. Afterwards all faults have ended, and all nodes are ready.
+pub(super) async fn run(
+    cluster: &Rc<Cluster>,
+    history: &Rc<History>,
+    operator: &mut Operator<'_>,
+    settings: &Settings,
+    faults: &[FaultKind],
+) -> Result<Option<TakenBackup>, Violation> {
+    let world = &cluster.world;
+    let (injected, caused): (Vec<_>, Vec<_>) =
+        faults.iter().partition(|kind| World::FAULTS.contains(kind));
+    let has_databases = cluster.launcher.application() == Application::Database;
+    let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
+    let with_faults = async |operator: &mut Operator<'_>, operations: u64| {
+        // The clients spread their operations over this time.
+        let duration = Duration::from_millis(operations * world.random(20..=60));
+        cluster.faults_end.set(world.elapsed() + duration);
+        let users = async {
+            match has_databases {
+                true => databases::run_clients(cluster, operations, duration).await,
+                false => clients::run(cluster, history, operations, duration).await,
+            }
+        };
+        let load = async {
+            join(users, world.inject_random_faults(&injected, duration))
+                .await
+                .0
+        };
+        let operate = async {
+            await_bootstrap(cluster).await?;
+            operator.run(&caused, &injected).await
+        };
+        let ((), backup) = try_join(load, operate).await?;
+        world.heal();
+        monitoring::nodes_become_ready(cluster).await?;
+        Ok::<_, Violation>(backup)
+    };
+    if is_log
+        && cluster.may_change()
+        && cluster.members().len() < 3
+        && settings.allows(FaultKind::Add)
+        && !cluster.one_in(4)
+    {
+        await_bootstrap(cluster).await?;
+        operator.grow().await?;
+        if cluster.initial_members.len() == 1 && settings.allows(FaultKind::Wipe) {
+            lost_disks::of_only_initial_member(cluster, operator).await?;
+        }
+    }
+    let mut backup = with_faults(operator, settings.operations).await?;
+    if has_databases || settings.operations < LONG_FROM || !cluster.one_in(3) {
+        return Ok(backup);
+    }
+    let maintenance = MAINTENANCE
+        .into_iter()
+        .filter(|kind| settings.allows(*kind));
+    let maintenance: Vec<_> = maintenance.collect();
+    for _ in 0..CALM_PHASES_MAX {
+        cluster.reach("calm phase");
+        let users = clients::run(cluster, history, DEEP_OPERATIONS, CALM_PHASE);
+        try_join(users, operator.maintain(&maintenance)).await?;
+        backup = with_faults(operator, settings.operations / 4)
+            .await?
+            .or(backup);
+        let tally = cluster.tally.borrow();
+        let lacks_procedures =
+            is_log && !maintenance.is_empty() && tally.membership_procedures() < DEEP_PROCEDURES;
+        if tally.operations >= DEEP_OPERATIONS && !lacks_procedures {
+            break;
+        }
+    }
+    Ok(backup)
+}
+
+/// Unnamed disks need all initial members once, so the operator changes nothing before that.
+async fn await_bootstrap(cluster: &Cluster) -> Result<(), Violation> {
+    if cluster.is_bootstrapping.get() {
+        monitoring::nodes_become_ready(cluster).await?;
+        cluster.is_bootstrapping.set(false);
+    }
+    Ok(())
+}
