@@ -81,6 +81,10 @@ pub(super) async fn run(
         }
     }
     let mut backup = with_faults(operator, settings.operations).await?;
+    if !has_databases && cluster.tally.borrow().operations == 0 {
+        // The faults have left no quorum, and the final checks would have no data.
+        clients::run(cluster, history, 20, CALM_PHASE / 3).await?;
+    }
     if has_databases || settings.operations < LONG_FROM || !cluster.one_in(3) {
         return Ok(backup);
     }

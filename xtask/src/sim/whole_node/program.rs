@@ -194,6 +194,11 @@ impl<A: Runnable> Program<A> {
         let mut settings = ReplicaSettings::new(group, self.members.iter());
         settings.joins = cluster.config(host.id()).joins != Joins::Founds
             || cluster.replaced.borrow().contains(&(group, host.id()));
+        let record = Joins::stored(&cluster.dir.data(host.id()), group);
+        if settings.joins && cluster.initial_members == [host.id()] && matches!(record, Ok(None)) {
+            // The only initial member has removed its replica, and needs other members to join.
+            settings.founders.extend(cluster.members());
+        }
         settings.joins &= cluster.draw_joins(host.id(), group, Joins::New) == Joins::New;
         settings.protocol = self.draw_options(cluster);
         draw_runtime(cluster, &mut settings.runtime);
@@ -420,10 +425,13 @@ impl<A: Runnable> Launcher for Program<A> {
     }
 
     fn has_majority_quorums(&self) -> bool {
+        // The cluster's options may ask for membership churn, which no node is started with.
+        let mut options = A::draw_for_node(&self.options, &mut |range| *range.start());
+        (self.adjust)(&mut options);
         // Explicit quorum sizes stay as they are when members are added or removed.
         (1..=MEMBERS_MAX).all(|count| {
             let members = Members::new((1..=count).map(NodeId));
-            let needed = members.map(|members| A::needed(&self.options, &members));
+            let needed = members.map(|members| A::needed(&options, &members));
             needed.is_ok_and(|needed| needed <= consensus_core::majority(count.into()))
         })
     }
