@@ -50,6 +50,7 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
         swept(Setting::Keys),
         swept(Setting::Zipf),
         swept(Setting::ReadRatio),
+        (None, run.load.phrases().join(", ")),
         (None, link(run)),
         (None, regions),
         (None, faults.collect::<Vec<_>>().join(" and ")),

@@ -79,6 +79,7 @@ const TEXTS: [&str; 4] = ["placement", "link", "faults", "verdict.reasons"];
 /// keep their positions.
 const LATER_FIGURES: [&str; 3] = ["per_operation.retries", "longest_stall_ms", "fairness"];
 const LATER_TEXTS: [&str; 4] = ["livelocked", "options", "regions", "sites"];
+const LOAD: [&str; 3] = ["load.version", "load.participants", "load.site_keys"];
 
 /// The figures of a site in `sites.csv`.
 const SITE_FIGURES: [&str; 9] = [
@@ -130,6 +131,7 @@ pub(super) fn runs(report: &Report) -> String {
         &TEXTS,
         &LATER_FIGURES,
         &LATER_TEXTS,
+        &LOAD,
     ]
     .concat();
     let mut text = names.join(",");
@@ -169,6 +171,7 @@ fn line(run: &Run) -> String {
         quoted(run.regions.join("; ")),
         quoted(sites.join("; ")),
     ]);
+    cells.extend(LOAD.map(field));
     cells.join(",")
 }
 

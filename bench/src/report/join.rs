@@ -224,6 +224,23 @@ mod tests {
     }
 
     #[test]
+    fn loads_with_other_settings_are_named_and_ranked_apart() {
+        let mut other = report(64);
+        for run in &mut other.runs {
+            (run.load.participants, run.load.site_keys) = (Some(2), Some(0.9));
+        }
+        let mut joined = report(64);
+        joined.join(other, 2, false).unwrap();
+        assert_eq!(ranks(&joined), [2, 2, 0]);
+        assert!(
+            joined
+                .conclusions()
+                .concat()
+                .contains("With 2 participants, 90 % site keys: ")
+        );
+    }
+
+    #[test]
     fn open_loops_with_other_numbers_of_clients_are_named() {
         let [mut joined, other] = [2, 64].map(|clients| {
             let mut report = report(64);

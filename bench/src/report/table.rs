@@ -567,7 +567,14 @@ pub(super) fn work(run: &Run) -> String {
         .as_ref()
         .map(|link| format!(", {}", printable(link)))
         .unwrap_or_default();
-    format!("{} B{}{}{link}", run.payload, reads(run), keys(run))
+    let mut phrases = vec![format!(
+        "{} B{}{}{link}",
+        run.payload,
+        reads(run),
+        keys(run)
+    )];
+    phrases.extend(run.load.phrases());
+    phrases.join(", ")
 }
 
 /// Describes the keys if they differ from the default: `, 100 keys, zipf 0.99`.

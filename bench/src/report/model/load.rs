@@ -1,5 +1,6 @@
 //! How the load of a run was generated.
 
+use crate::report::number::{counted, percent};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -43,6 +44,18 @@ impl Load {
 
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The settings that differ from their defaults: `2 participants`.
+    pub(crate) fn phrases(&self) -> Vec<String> {
+        let Self {
+            version: _,
+            participants,
+            site_keys,
+        } = self;
+        let participants = participants.map(|count| counted(count.into(), "participant"));
+        let site_keys = site_keys.map(|share| format!("{} site keys", percent(share)));
+        participants.into_iter().chain(site_keys).collect()
     }
 
     /// The differences from another load, with both values: `load version 1 and 2`.
