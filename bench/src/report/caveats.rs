@@ -61,7 +61,7 @@ impl Run {
         let evicted: f64 = uncached
             .map(|bucket| bucket.keys * bucket.probability)
             .sum();
-        if self.read_ratio > 0.0 {
+        if self.preloaded || self.read_ratio > 0.0 {
             // Every key is written before a run with reads.
             return evicted;
         }

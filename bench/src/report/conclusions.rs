@@ -237,11 +237,17 @@ fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
                 _ => format!("{outage} with {}", run.title()),
             }
         });
-        let (shortest, longest) = (outages.first()?.1, outages.last()?.1);
+        if outages.is_empty() {
+            return None;
+        }
+        let outage = |run: &Run| run.faults[fault].away_ms();
         // An election waits for a random time, and may be repeated.
-        let noise = match outages.len() > 1 && longest < TAIL_SCATTER * shortest {
-            true => " Outages of single runs vary by this much, so the order may be noise.",
-            false => "",
+        let is_resolved = outages
+            .windows(2)
+            .all(|pair| pair[0].0.is_lower_than(pair[1].0, outage, TAIL_SCATTER));
+        let noise = match is_resolved {
+            true => "",
+            false => " Not all of these differences are resolved.",
         };
         let in_doubt = super::outages::in_doubt_sentence(ranked, fault);
         let fault = &ranked[0].first().faults[fault];
@@ -354,7 +360,7 @@ fn trend(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
     }
     if !steady.is_empty() {
         changes.push(format!(
-            "the change is within the noise for {}",
+            "the change is not resolved for {}",
             listed(&steady)
         ));
     }

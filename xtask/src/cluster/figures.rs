@@ -281,6 +281,7 @@ fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> 
     run.repetition = plan.repetition;
     run.keys = plan.workload.keys;
     run.zipf = plan.workload.zipf;
+    run.preloaded = plan.preloads;
     run.load.participants = plan.participants;
     run.load.site_keys = Some(plan.site_keys).filter(|share| *share > 0.0);
     // Transfers between nodes read nothing, whatever `--read-ratio` says.

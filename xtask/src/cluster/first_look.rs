@@ -1,16 +1,8 @@
-//! A short preview run of each algorithm before the first full measurement, so that a new user sees
-//! a table a minute sooner.
+//! The table of the first round of the first measurement, so that a new user sees one a minute sooner.
 
-use super::{RunSet, measured};
 use crate::output::eshowln;
-use bench::{
-    baseline::Baseline,
-    report::model::{Report, Run},
-};
-use std::{env, path::Path, time::Duration};
-
-const WARMUP: Duration = Duration::from_millis(250);
-const MEASURED: Duration = Duration::from_secs(1);
+use bench::report::model::Report;
+use std::{env, path::Path};
 
 /// Whether the command was given without any flag, and `parent` has no report yet.
 pub(super) fn is_due(parent: &Path) -> bool {
@@ -24,32 +16,10 @@ fn has_report(parent: &Path) -> bool {
         .any(|directory| directory.path().join("report.json").exists())
 }
 
-/// Measures each algorithm for a second, and prints the table. Failures are left for the full
-/// measurement to report.
-pub(super) async fn show(
-    todo: &RunSet<'_>,
-    parent: &Path,
-    report: impl FnOnce(Vec<Run>) -> Report,
-) {
-    let mut runs = Vec::new();
-    for plan in todo.plans {
-        if Baseline::named(&plan.name).is_some() {
-            continue;
-        }
-        let mut plan = plan.clone();
-        (plan.window.warmup, plan.window.measured) = (WARMUP, MEASURED);
-        plan.idles = false;
-        let (run, error) = measured(&todo.job(&plan, parent)).await;
-        if error.is_none() {
-            runs.push(run);
-        }
-    }
-    if !runs.is_empty() {
-        let first = report(runs).main_table();
-        eshowln!(
-            "a first look, one second each:\n{first}the full measurement follows, and takes about a minute"
-        );
-    }
+/// Prints the table of the runs so far.
+pub(super) fn show(report: &Report) {
+    let table = report.main_table();
+    eshowln!("a first look, after one round:\n{table}the other rounds take about a minute");
 }
 
 #[cfg(test)]

@@ -67,7 +67,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     }
     load::trial(&load).await?;
     // An echo server keeps nothing that could be read.
-    if load::is_needed(&load) && Baseline::named(&plan.name) != Some(Baseline::Echo) {
+    if (plan.preloads || load::is_needed(&load))
+        && Baseline::named(&plan.name) != Some(Baseline::Echo)
+    {
         let filled = fill(&load, &plan.title()).await;
         // A crashed node's error is more informative than those of its clients.
         filled.map_err(|error| nodes.unexpected_exit().unwrap_or(error))?;
@@ -253,7 +255,7 @@ async fn judge(
     judged.await
 }
 
-/// Preloads the keys that will be read, and shows progress.
+/// Preloads the keys, and shows progress.
 async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
     let keys = load.workload.keys;
     let mut progress = Progress::new(format!("{title}, preloading keys"), keys, "keys");

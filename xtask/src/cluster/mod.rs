@@ -26,6 +26,7 @@ mod prediction;
 mod program;
 mod recovery;
 mod regions;
+mod rounds;
 mod search;
 mod sites;
 mod sweep;
@@ -77,6 +78,9 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     variants.retain(|variant| algorithms.contains(&variant.algorithm));
     let mut plans = plan::plans(flags, &variants, &baselines(), &specs, seed)?;
     plan::validate(&mut plans, flags, catalogue)?;
+    if rounds::is_default(&command_line()) {
+        plans = rounds::split(plans, |name| catalogue.contract(name));
+    }
     if let Some(file) = &flags.history {
         history::assign(&mut plans, file, |name| catalogue.contract(name))?;
     }
@@ -238,9 +242,7 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
         report.searches = searches;
         report
     };
-    if first_look::is_due(&parent) {
-        first_look::show(todo, &parent, |runs| report(runs, Vec::new())).await;
-    }
+    let mut needs_first_look = first_look::is_due(&parent);
     let mut status = DONE;
     let (mut runs, mut syncs, mut searches) = (Vec::new(), Vec::new(), Vec::new());
     // With one client nothing queues, so latency above the lower bound is the cost of our code.
@@ -252,6 +254,10 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
     for plan in plans {
         if !runs.is_empty() {
             unfinished.keep(&report(runs.clone(), searches.clone()));
+        }
+        if needs_first_look && plan.repetition > 0 {
+            first_look::show(&report(runs.clone(), Vec::new()));
+            needs_first_look = false;
         }
         let probe = has_floors.then(|| SyncProbe::start(&parent));
         let job = todo.job(plan, &parent);

@@ -106,6 +106,8 @@ pub(crate) struct Plan {
     pub(crate) placement: String,
     /// Whether the nodes are also measured when they are idle.
     pub(crate) idles: bool,
+    /// Whether every key is written before the run, even if none is read.
+    pub(crate) preloads: bool,
 }
 
 impl Plan {
@@ -532,6 +534,7 @@ fn template(
         faults,
         placement: Hosts::placement(hosts),
         idles: true,
+        preloads: false,
     };
     if plan.has_remote_clients() && (plan.check || flags.history.is_some()) {
         return Err(refusal(

@@ -13,6 +13,9 @@ use std::{path::PathBuf, time::Duration};
 /// `--nodes`, `--clients`, `--proposers`, `--keys`, `--zipf`, `--payload` and `--read-ratio` take lists, such
 /// as `3,5,7`. Every combination is measured, and the swept setting is the axis of the report's charts.
 ///
+/// With no flags other than `--algorithm`, `--seed`, `--out` and `--json`, the algorithms run in five
+/// interleaved rounds of 1.5 s. Otherwise `--duration`, `--warmup` and `--repeat` apply.
+///
 /// A plain number is in the unit that its flag names. A suffix selects another unit, as in `3s`,
 /// `500ms`, `64KiB`, `10k` and `95%`.
 ///

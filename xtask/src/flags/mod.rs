@@ -129,10 +129,12 @@ pub(crate) struct ReportFlags {
 /// Compares two reports: prints the ratio of every metric, with its confidence interval.
 ///
 /// With five or more repetitions, a difference counts as better or worse if its confidence interval
-/// excludes 1. With fewer, it must be too large to be noise: a fifth less throughput, twice the
-/// median latency, or three times the 99th percentile. A † marks a difference that counts because
-/// of its size alone. Exit status: 0 on success; 1 with `--fail-above` if a metric is worse by more
-/// than that, or a run has become invalid; 2 if a report cannot be read, or the two have nothing in
+/// lies more than 2 % from 1. With fewer, it must be too large to be noise: a fifth less throughput,
+/// twice the median latency, or three times the 99th percentile. Intervals and thresholds grow with
+/// the number of rows. A † marks a difference that counts because of its size alone.
+///
+/// Exit status: 0 on success; 1 with `--fail-above` if a metric is worse by more than that, a run has
+/// become invalid, or B lacks a row of A; 2 if a report cannot be read, or the two have nothing in
 /// common.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CompareFlags {

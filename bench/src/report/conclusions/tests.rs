@@ -214,7 +214,13 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
         &cold,
         &["extra round trip for a cold key", "estimated 56 %"],
     );
-    for warm in [paxos(100, 0.0), paxos(10_000, 0.5), run("raft", 1.0)] {
+    let preloaded = with(paxos(10_000, 0.0), |run| run.preloaded = true);
+    for warm in [
+        preloaded,
+        paxos(100, 0.0),
+        paxos(10_000, 0.5),
+        run("raft", 1.0),
+    ] {
         assert!(!report([warm]).conclusions().concat().contains("cold"));
     }
     assert!(
@@ -291,7 +297,7 @@ fn a_sweep_has_a_trend_and_a_chart_along_its_setting() {
         &report,
         &[
             "From 1 proposer to 3 proposers: paxos:backoff=none falls from 900 to 0 operations/s; the \
-         change is within the noise for raft.",
+         change is not resolved for raft.",
             "Livelock: paxos:backoff=none (3 proposers, 6 clients)",
         ],
     );

@@ -43,7 +43,7 @@ const TERMS: [Term; 19] = [
     (
         "rank",
         |_| true,
-        "Algorithms share a rank if their difference is within the noise. Baselines and invalid runs have none.",
+        "Algorithms share a rank if the runs do not resolve their order. Baselines and invalid runs have none.",
     ),
     (
         "failed, aborted, timed out",

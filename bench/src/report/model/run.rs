@@ -143,6 +143,9 @@ pub struct Run {
     /// How the load was generated.
     #[serde(default, skip_serializing_if = "Load::is_default")]
     pub load: Load,
+    /// Whether every key was written before a run without reads. Runs with reads always do that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub preloaded: bool,
     /// Whether the run had only writes although reads were requested.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub writes_only: bool,
@@ -208,6 +211,7 @@ impl Default for Run {
             fairness: None,
             livelocked: false,
             load: Load::current(),
+            preloaded: false,
             writes_only: false,
             system: None,
             origin: None,

@@ -1,0 +1,81 @@
+//! The default measurement: several short interleaved rounds. Unlike one long run of each algorithm
+//! in the same time, they measure the noise, so that ranks and `compare` can rely on it.
+
+use super::plan::Plan;
+use bench::{baseline::Baseline, report::flags_of};
+use consensus_core::Contract;
+use std::time::Duration;
+
+const ROUNDS: u32 = 5;
+const WARMUP: Duration = Duration::from_millis(250);
+const MEASURED: Duration = Duration::from_millis(1_500);
+/// Any other flag may need longer runs: a fault has its time, and a slow link few operations.
+const NEUTRAL_FLAGS: [&str; 4] = ["--algorithm", "--json", "--out", "--seed"];
+
+/// Whether a command line asks for the default measurement.
+pub(super) fn is_default(command: &str) -> bool {
+    flags_of(command)
+        .iter()
+        .all(|(flag, _)| NEUTRAL_FLAGS.contains(flag))
+}
+
+/// Splits single runs into rounds. Baselines are not ranked, so they run only once, at the end.
+pub(super) fn split(mut plans: Vec<Plan>, contract: impl Fn(&str) -> Contract) -> Vec<Plan> {
+    for plan in &mut plans {
+        (plan.window.warmup, plan.window.measured) = (WARMUP, MEASURED);
+        // The warm-up is too short to touch every key, and Paxos pays more for an unknown one.
+        plan.preloads = contract(&plan.name) != Contract::AtomicCommit;
+    }
+    let (baselines, algorithms): (Vec<_>, Vec<_>) = plans
+        .into_iter()
+        .partition(|plan| Baseline::named(&plan.name).is_some());
+    let rounds = (0..ROUNDS).flat_map(|repetition| {
+        let idles = repetition == ROUNDS - 1;
+        algorithms.iter().map(move |plan| Plan {
+            repetition,
+            idles,
+            ..plan.clone()
+        })
+    });
+    rounds.chain(baselines).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        cluster::{baselines, plan::plans},
+        flags::ClusterFlags,
+    };
+
+    #[test]
+    fn flags_that_change_the_measurement_keep_the_long_runs() {
+        assert!(is_default("cargo xtask cluster"));
+        assert!(is_default(
+            "cargo xtask cluster --algorithm raft --out=a --seed 7"
+        ));
+        for flag in [
+            "--repeat 1",
+            "--duration=8",
+            "--fault kill:leader@3s",
+            "--regions aws5",
+        ] {
+            assert!(!is_default(&format!("cargo xtask cluster {flag}")));
+        }
+    }
+
+    #[test]
+    fn rounds_are_interleaved_and_take_no_more_load_time_than_single_runs() {
+        let flags = ClusterFlags::of("").expect("no flags");
+        let single = plans(&flags, &["paxos", "raft"], &baselines(), &[], 7).expect("valid flags");
+        let rounds = split(single.clone(), |_| Contract::Register);
+        let order = rounds
+            .iter()
+            .map(|plan| (plan.name.as_str(), plan.repetition));
+        let expected = (0..5).flat_map(|round| [("paxos", round), ("raft", round)]);
+        assert!(order.eq(expected.chain(baselines().map(|(name, _)| (name, 0)))));
+        assert!(rounds.iter().all(|plan| plan.preloads));
+        let time = |plans: &[Plan]| plans.iter().map(|plan| plan.window.end()).sum::<Duration>();
+        assert!(time(&rounds) <= time(&single));
+    }
+}
