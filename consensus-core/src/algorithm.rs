@@ -50,7 +50,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// reports.
     const HAS_ROSTERS: bool = false;
 
-    /// Cluster-wide options. The default is suitable for production.
+    /// Cluster-wide options. Review the default before production: that of three-phase commit is
+    /// not atomic in a partition.
     type Options: Clone + fmt::Debug + Default;
     /// The service that harnesses run on it.
     type Service: Service<Self>;
