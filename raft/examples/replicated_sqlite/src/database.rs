@@ -11,7 +11,7 @@
 use crate::{
     backup::{Backup, TemporaryCopy},
     checksum,
-    guard::{Budget, Failure, Guard, LENGTH_MAX},
+    guard::{Budget, Failure, Guard, LENGTH_MAX, UNLIMITED},
     policy::{APPLIED, Mode},
     response,
     schema::unbatched_tables,
@@ -271,7 +271,12 @@ impl Database {
     fn query(&self, text: &[u8]) -> Result<String, Failure> {
         let script = Script::parse(text).map_err(Failure::Rejected)?;
         let (connection, started) = (&self.reader.connection, Instant::now());
-        for (length, _) in TIERS {
+        // Earlier releases stored values beyond the last tier, which must stay readable.
+        for length in TIERS
+            .map(|(length, _)| length)
+            .into_iter()
+            .chain([UNLIMITED])
+        {
             connection.execute_batch("BEGIN")?;
             let budget = Budget::Time { started, length };
             let rows = self

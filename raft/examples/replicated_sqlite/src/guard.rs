@@ -27,8 +27,8 @@ use std::{
 
 /// The most bytes of a value or a row in a client's SQL.
 pub const LENGTH_MAX: i32 = 16 << 20;
-/// SQLite's own limit, which applies to the replica's own SQL.
-const UNLIMITED: i32 = 1_000_000_000;
+/// SQLite's own limit, which applies to the replica's own SQL and to queries that only copy values.
+pub const UNLIMITED: i32 = 1_000_000_000;
 /// Commands and other queries wait while a query runs.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Steps of SQLite's virtual machine between two checks of the budget.
@@ -287,6 +287,8 @@ impl Guard {
                 // A pragma may take effect when it is compiled.
                 if !["EXPLAIN", "PRAGMA"].contains(&statement.keyword.as_str()) {
                     memory::check(connection, statement.sql, self.length.load(Relaxed))?;
+                } else if self.length.load(Relaxed) > LENGTH_MAX {
+                    return Err(Failure::TooLong);
                 }
                 let mut batch = Batch::new(connection, statement.sql);
                 while let Some(mut prepared) = batch.next()? {

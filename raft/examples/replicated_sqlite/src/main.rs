@@ -21,7 +21,7 @@
 //! | | query | command |
 //! |---|---|---|
 //! | limit | one second | 100 million SQLite steps; far fewer with rows above 64 KiB |
-//! | memory | 16 MiB per value or row, 256 MiB for all values of a statement | the same |
+//! | memory | 16 MiB per value or row, 256 MiB for all values of a statement; longer stored values only through `substr` and `length` | 16 MiB and 256 MiB |
 //! | `random()`, the current time, `EXPLAIN` | allowed | rejected: send the value itself |
 //! | temporary objects, `ATTACH`, `VACUUM`, most settings | rejected | rejected |
 //!

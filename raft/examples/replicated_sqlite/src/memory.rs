@@ -4,7 +4,7 @@
 //! this counts the registers that the compiled statement can fill with a long value, which is the
 //! same on all replicas.
 
-use crate::guard::Failure;
+use crate::guard::{Failure, LENGTH_MAX};
 use rusqlite::Connection;
 use std::collections::BTreeSet;
 
@@ -12,8 +12,13 @@ use std::collections::BTreeSet;
 const BYTES_MAX: usize = 256 << 20;
 /// SQLite's default cache size. Beyond it, a temporary table or a sort continues on disk.
 const TEMPORARY_TABLE_BYTES: usize = 2 << 20;
+/// Functions whose result is no longer than their argument.
+const SHRINKING: [&str; 5] = ["length", "octet_length", "substr", "substring", "typeof"];
+/// Registers that a query may fill with stored values above [`LENGTH_MAX`].
+const COPIES_MAX: usize = 8;
 
-/// Rejects `sql` if it could exceed the limit with values of `length` bytes.
+/// Rejects `sql` if it could exceed the limit with values of `length` bytes. Above
+/// [`LENGTH_MAX`], it may only make a few copies of stored values or of their parts.
 pub fn check(connection: &Connection, sql: &str, length: i32) -> Result<(), Failure> {
     let mut explain = connection.prepare(&format!("EXPLAIN {sql}"))?;
     let mut instructions = explain.raw_query();
@@ -21,7 +26,8 @@ pub fn check(connection: &Connection, sql: &str, length: i32) -> Result<(), Fail
     while let Some(instruction) = instructions.next()? {
         let (p2, p3): (i64, i64) = (instruction.get(3)?, instruction.get(4)?);
         // See <https://sqlite.org/opcode.html>.
-        let outputs = match instruction.get_ref(1)?.as_str().unwrap_or_default() {
+        let opcode = instruction.get_ref(1)?.as_str().unwrap_or_default();
+        let outputs = match opcode {
             "AggStep" | "AggValue" | "Column" | "Concat" | "Function" | "MakeRecord"
             | "PureFunc" | "VColumn" => p3..=p3,
             "RowData" | "SCopy" | "SorterData" => p2..=p2,
@@ -39,7 +45,19 @@ pub fn check(connection: &Connection, sql: &str, length: i32) -> Result<(), Fail
             _ => continue,
         };
         registers.extend(outputs.map(|register| (program, register)));
-        if registers.len() * length as usize + tables * TEMPORARY_TABLE_BYTES > BYTES_MAX {
+        if length > LENGTH_MAX {
+            let call = instruction.get_ref(5)?.as_str().unwrap_or_default();
+            let only_copies = match opcode {
+                "Column" | "Copy" | "Move" | "SCopy" => true,
+                "Function" | "PureFunc" => call
+                    .split_once('(')
+                    .is_some_and(|(name, _)| SHRINKING.contains(&name)),
+                _ => false,
+            };
+            if !only_copies || registers.len() > COPIES_MAX {
+                return Err(Failure::TooLong);
+            }
+        } else if registers.len() * length as usize + tables * TEMPORARY_TABLE_BYTES > BYTES_MAX {
             return Err(Failure::Rejected(format!(
                 "with values of up to {length} bytes, the statement could take more than {} MiB \
                  of memory: use fewer columns and expressions, or shorter values",

@@ -82,6 +82,21 @@ fn statements_that_would_take_gigabytes_are_rejected() {
 }
 
 #[test]
+fn a_long_value_of_an_earlier_release_can_be_read_and_deleted() {
+    let directory = Directory::new();
+    let database = &mut directory.open();
+    accept(database, "CREATE TABLE t (x)", "");
+    database.end_batch();
+    let unrestricted = &database.writer.connection;
+    unrestricted
+        .execute_batch("INSERT INTO t VALUES (CAST(zeroblob(17000000) || 'end' AS BLOB))")
+        .unwrap();
+    accept(database, "SELECT CAST(substr(x, -3) AS TEXT) FROM t", "end");
+    reject(database, "SELECT length(x || x) FROM t", "a value has more");
+    accept(database, "DELETE FROM t WHERE rowid = 1", "");
+}
+
+#[test]
 fn replaced_functions_return_what_the_originals_do() {
     let directory = Directory::new();
     let (database, original) = (&mut directory.open(), Connection::open_in_memory().unwrap());
