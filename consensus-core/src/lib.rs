@@ -147,35 +147,16 @@ extern crate std;
 
 // 1. Core types: everything that a protocol crate needs.
 pub mod admission;
-mod algorithm;
-mod backoff;
-mod ballot;
+mod application;
 pub mod contract;
-mod dependency;
-mod effects;
-mod gate;
-pub mod hot_vec;
-mod ids;
-mod ignored_in_eq;
+mod driver;
 pub mod log;
-mod log_clock;
-pub mod options;
 mod protocol;
-pub mod quantity;
-mod quorum;
 pub mod replicated;
-pub mod rest;
 pub mod service;
 pub mod sharded;
-pub mod sorted;
-mod state_machine;
-mod stepper;
-mod time;
-mod timeouts;
-mod timers;
-#[cfg(feature = "typed")]
-pub mod typed;
-mod unsynced;
+mod types;
+mod util;
 pub mod wire;
 
 // 2. Node runtime and storage.
@@ -185,7 +166,6 @@ pub mod platform;
 #[cfg(feature = "runtime")]
 pub mod runtime;
 pub mod storage;
-pub mod text;
 
 // 3. Simulator, model checker, checkers of histories, and the faults that they inject.
 #[cfg(feature = "check")]
@@ -202,23 +182,33 @@ pub mod sim;
 // 4. Demo applications.
 pub mod apps;
 
-pub use algorithm::{Algorithm, Contract};
-pub use backoff::Backoff;
-pub use ballot::{Ballot, Epoch};
-pub use dependency::Dependency;
-pub use effects::{Early, Effects};
-pub use gate::{Gate, Outlet};
-pub use ids::{Boot, ClientId, ClusterId, DiskId, GroupId, Index, Lsn, NodeId, Sequence, Token};
-pub use ignored_in_eq::IgnoredInEq;
-pub use log_clock::{LogClock, Tick};
-pub use protocol::{Input, Invariants, Protocol, RecoverError, Violation, digest};
-pub use quorum::{Flexible, Joint, Members, QuorumError, Tally, majority};
-pub use state_machine::{OnDisk, StateMachine};
-pub use stepper::Stepper;
-pub use time::Time;
-pub use timeouts::Timeouts;
-pub use timers::Timers;
-pub use unsynced::{Since, Unsynced};
+pub use application::log_clock::{LogClock, Tick};
+pub use application::state_machine::{OnDisk, StateMachine};
+#[cfg(feature = "typed")]
+pub use application::typed;
+pub use driver::gate::{Gate, Outlet};
+pub use driver::stepper::Stepper;
+pub use driver::timers::Timers;
+pub use protocol::algorithm::{Algorithm, Contract};
+pub use protocol::backoff::Backoff;
+pub use protocol::dependency::Dependency;
+pub use protocol::effects::{Early, Effects};
+pub use protocol::interface::{Input, Invariants, Protocol, RecoverError, Violation, digest};
+pub use protocol::options;
+pub use protocol::rest;
+pub use protocol::timeouts::Timeouts;
+pub use protocol::unsynced::{Since, Unsynced};
+pub use types::ballot::{Ballot, Epoch};
+pub use types::ids::{
+    Boot, ClientId, ClusterId, DiskId, GroupId, Index, Lsn, NodeId, Sequence, Token,
+};
+pub use types::quorum::{Flexible, Joint, Members, QuorumError, Tally, majority};
+pub use types::time::Time;
+pub use util::hot_vec;
+pub use util::ignored_in_eq::IgnoredInEq;
+pub use util::quantity;
+pub use util::sorted;
+pub use util::text;
 pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 
 // Older paths and names, kept for compatibility.
@@ -226,9 +216,9 @@ pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 pub use apps::{bank, kv};
 // A type alias would warn, but has no constructor: `Aside(value)` would no longer compile.
 #[doc(no_inline)]
-pub use ignored_in_eq::IgnoredInEq as Aside;
-#[doc(no_inline)]
 pub use service::replicated_log::session;
+#[doc(no_inline)]
+pub use util::ignored_in_eq::IgnoredInEq as Aside;
 /// [`hot_vec`]
 #[deprecated(note = "is called `hot_vec`")]
 pub mod lane {

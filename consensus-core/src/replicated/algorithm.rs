@@ -7,10 +7,10 @@ use super::{
 use crate::{
     Algorithm, Boot, Contract, Dependency, Epoch, Members, NodeId, Timeouts,
     admission::Roster,
-    algorithm::Described,
     contract::atomic_commit::Unresolved,
     fault::FaultKind,
     log::{Eviction, Run},
+    protocol::algorithm::Described,
 };
 use alloc::{format, string::String, vec, vec::Vec};
 use core::ops::RangeInclusive;

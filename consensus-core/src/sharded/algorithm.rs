@@ -7,11 +7,12 @@ use super::{
 use crate::{
     Algorithm, Boot, Contract, Dependency, Lsn, Members, NodeId, Timeouts,
     admission::{OwnDisk, Roster},
-    algorithm::Described,
     contract::atomic_commit::Unresolved,
     fault::FaultKind,
     log::{Eviction, Run},
-    majority, replicated,
+    majority,
+    protocol::algorithm::Described,
+    replicated,
     replicated::{LogAlgorithm, config::part_within, host::Host},
 };
 use alloc::{format, string::String, vec::Vec};

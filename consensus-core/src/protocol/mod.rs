@@ -1,0 +1,11 @@
+//! The interface that a protocol implements, and the parts that protocols share.
+
+pub(crate) mod algorithm;
+pub(crate) mod backoff;
+pub(crate) mod dependency;
+pub(crate) mod effects;
+pub(crate) mod interface;
+pub mod options;
+pub mod rest;
+pub(crate) mod timeouts;
+pub(crate) mod unsynced;

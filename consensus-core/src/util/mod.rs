@@ -1,0 +1,7 @@
+//! Collections and parsers that know nothing about agreement.
+
+pub mod hot_vec;
+pub(crate) mod ignored_in_eq;
+pub mod quantity;
+pub mod sorted;
+pub mod text;
