@@ -164,7 +164,14 @@ impl FileSystem for BreakableFiles {
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         self.room()?;
-        self.wrap(RealFileSystem.create(file))
+        let created = RealFileSystem.create(file);
+        // A node rewrites its lineage on a timer, and survives a failure of that write. A fault
+        // that was used up there would be reported as a fault of the log.
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        match name.contains("lineage") {
+            true => created,
+            false => self.wrap(created),
+        }
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
@@ -261,6 +268,16 @@ mod tests {
         let mut state = State::default();
         state.command(command).expect("a command");
         state
+    }
+
+    #[test]
+    fn the_periodic_write_of_the_lineage_uses_up_no_fault() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let files = BreakableFiles::default();
+        files.command("eio 1").expect("a command");
+        let sync = |name| files.create(&directory.path().join(name))?.sync();
+        assert!(sync("lineage.tmp").is_ok());
+        assert!(sync("1.wal").is_err());
     }
 
     #[test]
