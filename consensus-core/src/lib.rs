@@ -204,6 +204,8 @@ pub use types::ids::{
 };
 pub use types::quorum::{Flexible, Joint, Members, QuorumError, Tally, majority};
 pub use types::time::Time;
+#[doc(hidden)]
+pub use util::hashed;
 pub use util::hot_vec;
 pub use util::ignored_in_eq::IgnoredInEq;
 pub use util::quantity;

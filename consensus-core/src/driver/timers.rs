@@ -1,26 +1,141 @@
 //! A timer queue for drivers. The expiry order depends only on the deadlines and the timer names.
 
-use crate::Time;
+use crate::{Time, hashed::HashedMap};
 use alloc::{
     collections::{BTreeMap, BinaryHeap},
     vec::Vec,
 };
-use core::cmp::Reverse;
+use core::{cmp::Reverse, hash::Hash};
+
+/// The current deadline of each timer.
+pub(crate) trait Deadlines<T> {
+    fn len(&self) -> usize;
+    fn get(&self, timer: &T) -> Option<&Time>;
+    fn insert(&mut self, timer: T, deadline: Time) -> Option<Time>;
+    fn remove(&mut self, timer: &T) -> Option<Time>;
+    /// In any order, which does not affect the order in which a heap returns them.
+    fn entries(&self) -> impl Iterator<Item = (T, Time)>;
+}
+
+macro_rules! impl_deadlines {
+    ($map:ident, $entries:ident, $($bounds:tt)*) => {
+        impl<T: $($bounds)*> Deadlines<T> for $map<T, Time> {
+            fn len(&self) -> usize {
+                self.len()
+            }
+            fn get(&self, timer: &T) -> Option<&Time> {
+                self.get(timer)
+            }
+            fn insert(&mut self, timer: T, deadline: Time) -> Option<Time> {
+                self.insert(timer, deadline)
+            }
+            fn remove(&mut self, timer: &T) -> Option<Time> {
+                self.remove(timer)
+            }
+            fn entries(&self) -> impl Iterator<Item = (T, Time)> {
+                self.$entries().map(|(timer, deadline)| (*timer, *deadline))
+            }
+        }
+    };
+}
+
+impl_deadlines!(BTreeMap, iter, Copy + Ord);
+impl_deadlines!(HashedMap, unordered, Copy + Ord + Hash);
+
+/// The implementation of [`Timers`]. A busy node sets and cancels timers for every request, so it
+/// keeps the deadlines in a hash map. `Timers` cannot, because its names need not be hashable.
+#[derive(Clone, Debug)]
+pub(crate) struct TimerQueue<T, D = HashedMap<T, Time>> {
+    deadlines: D,
+    /// Has an entry at or before the deadline of every timer. May contain stale entries, but never
+    /// at the top.
+    order: BinaryHeap<Reverse<(Time, T)>>,
+}
+
+impl<T, D: Default> Default for TimerQueue<T, D> {
+    fn default() -> Self {
+        Self {
+            deadlines: D::default(),
+            order: BinaryHeap::new(),
+        }
+    }
+}
+
+impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
+    pub(crate) fn set(&mut self, timer: T, deadline: Time) {
+        let previous = self.deadlines.insert(timer, deadline);
+        // A postponed timer keeps its entry, because it is usually cancelled before it is due.
+        if previous.is_none_or(|previous| deadline < previous) {
+            self.order.push(Reverse((deadline, timer)));
+        }
+        if previous.is_some() {
+            self.drop_stale(timer);
+        }
+    }
+
+    pub(crate) fn cancel(&mut self, timer: T) {
+        if self.deadlines.remove(&timer).is_some() {
+            self.drop_stale(timer);
+        }
+    }
+
+    /// Restores the invariant of `order` after the deadline of `changed` was replaced or removed.
+    fn drop_stale(&mut self, changed: T) {
+        // Without this, stale entries would accumulate below a timer that stays on top.
+        if self.order.len() > 2 * self.deadlines.len() + 2 {
+            return self.rebuild();
+        }
+        if self
+            .order
+            .peek()
+            .is_none_or(|Reverse((_, top))| *top != changed)
+        {
+            return;
+        }
+        while let Some(&Reverse((queued, timer))) = self.order.peek() {
+            let deadline = self.deadlines.get(&timer).copied();
+            if deadline == Some(queued) {
+                break;
+            }
+            self.order.pop();
+            if let Some(deadline) = deadline {
+                self.order.push(Reverse((deadline, timer)));
+            }
+        }
+    }
+
+    fn rebuild(&mut self) {
+        let mut entries = core::mem::take(&mut self.order).into_vec();
+        entries.clear();
+        let pending = self.deadlines.entries();
+        entries.extend(pending.map(|(timer, deadline)| Reverse((deadline, timer))));
+        self.order = entries.into();
+    }
+
+    pub(crate) fn next(&self) -> Option<Time> {
+        self.order.peek().map(|Reverse((deadline, _))| *deadline)
+    }
+
+    pub(crate) fn pop(&mut self, now: Time) -> Option<T> {
+        let Reverse((deadline, timer)) = *self.order.peek()?;
+        if deadline > now {
+            return None;
+        }
+        self.cancel(timer);
+        Some(timer)
+    }
+}
 
 /// Pending timers of one protocol.
 #[derive(Clone, Debug)]
 pub struct Timers<T> {
-    moments: BTreeMap<T, Time>,
-    /// May contain stale entries, but never at the top. A second B-tree would take four times as
-    /// long to compile for each protocol.
-    order: BinaryHeap<Reverse<(Time, T)>>,
+    queue: TimerQueue<T, BTreeMap<T, Time>>,
 }
 
 impl<T> Default for Timers<T> {
     fn default() -> Self {
         Self {
-            moments: BTreeMap::new(),
-            order: BinaryHeap::new(),
+            queue: TimerQueue::default(),
         }
     }
 }
@@ -28,54 +143,33 @@ impl<T> Default for Timers<T> {
 impl<T: Copy + Ord> Timers<T> {
     /// Sets `timer` to fire at `moment`, replacing any previous deadline.
     pub fn set(&mut self, timer: T, moment: Time) {
-        if self.moments.insert(timer, moment) != Some(moment) {
-            self.order.push(Reverse((moment, timer)));
-            self.drop_outdated();
-        }
+        self.queue.set(timer, moment);
     }
 
     /// Cancels `timer`.
     pub fn cancel(&mut self, timer: T) {
-        if self.moments.remove(&timer).is_some() {
-            self.drop_outdated();
-        }
-    }
-
-    fn drop_outdated(&mut self) {
-        // Rebuild the heap, or stale entries would accumulate below a timer that stays on top.
-        if self.order.len() > 2 * self.moments.len() + 2 {
-            self.order.clear();
-            for (timer, moment) in &self.moments {
-                self.order.push(Reverse((*moment, *timer)));
-            }
-        }
-        while let Some(Reverse((moment, timer))) = self.order.peek()
-            && self.moments.get(timer) != Some(moment)
-        {
-            self.order.pop();
-        }
+        self.queue.cancel(timer);
     }
 
     /// The earliest deadline.
     #[must_use]
     pub fn next(&self) -> Option<Time> {
-        self.order.peek().map(|Reverse((moment, _))| *moment)
+        self.queue.next()
     }
 
     /// Removes and returns the earliest timer that has expired by `now`. Ties are broken by timer
     /// name.
     pub fn pop(&mut self, now: Time) -> Option<T> {
-        let Reverse((moment, timer)) = *self.order.peek()?;
-        if moment > now {
-            return None;
-        }
-        self.cancel(timer);
-        Some(timer)
+        self.queue.pop(now)
     }
 
     /// All pending timers in the order in which they expire.
     pub fn iter(&self) -> impl Iterator<Item = (Time, T)> + '_ {
-        let pending = self.moments.iter().map(|(timer, moment)| (*moment, *timer));
+        let pending = self
+            .queue
+            .deadlines
+            .entries()
+            .map(|(timer, moment)| (moment, timer));
         let mut pending: Vec<_> = pending.collect();
         pending.sort_unstable();
         pending.into_iter()
@@ -93,24 +187,28 @@ mod tests {
             steps in prop::collection::vec((0..4u8, 0..6u8, 0..8u64), 0..200),
         ) {
             let (mut timers, mut expected) = (Timers::default(), Vec::new());
+            let mut hashed = TimerQueue::<u8>::default();
             for (kind, timer, moment) in steps {
                 let moment = Time::from_nanos(moment);
                 if kind == 0 {
                     let is_due = expected.first().is_some_and(|(first, _)| *first <= moment);
+                    prop_assert_eq!(hashed.pop(moment), is_due.then(|| expected[0].1));
                     prop_assert_eq!(timers.pop(moment), is_due.then(|| expected.remove(0).1));
                 } else {
                     expected.retain(|(_, other)| *other != timer);
                     if kind == 1 {
                         timers.cancel(timer);
+                        hashed.cancel(timer);
                     } else {
                         timers.set(timer, moment);
+                        hashed.set(timer, moment);
                         expected.push((moment, timer));
                         expected.sort_unstable();
                     }
                 }
                 prop_assert_eq!(timers.next(), expected.first().map(|(moment, _)| *moment));
                 prop_assert_eq!(&timers.iter().collect::<Vec<_>>(), &expected);
-                prop_assert!(timers.order.len() <= 2 * expected.len() + 2);
+                prop_assert!(timers.queue.order.len() <= 2 * expected.len() + 2);
             }
         }
     }

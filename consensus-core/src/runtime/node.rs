@@ -26,9 +26,9 @@ use super::{
     workers::WorkerPermit,
 };
 use crate::{
-    Algorithm, Boot, Contract, Effects, Epoch, Gate, Index, Lsn, Members, NodeId, Timeouts, Timers,
-    Wire,
+    Algorithm, Boot, Contract, Effects, Epoch, Gate, Index, Lsn, Members, NodeId, Timeouts, Wire,
     admission::{OwnDisk, Roster},
+    driver::timers::TimerQueue,
     service::{Group, Service},
     storage::{Disk, GroupRecords, Recovered},
 };
@@ -342,7 +342,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         protocol,
         effects: Effects::new(durable),
         gate: Gate::new(durable),
-        timers: Timers::default(),
+        timers: TimerQueue::default(),
         timer_rng: TimerRng::new(options.seed),
         timeout_scaler,
         clock,

@@ -22,7 +22,8 @@ use super::{
     transport::Transport,
 };
 use crate::{
-    Algorithm, Effects, Epoch, Gate, Input, Lsn, NodeId, Time, Timers, Wire, admission::Roster,
+    Algorithm, Effects, Epoch, Gate, Input, Lsn, NodeId, Time, Wire, admission::Roster,
+    driver::timers::TimerQueue,
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::{mem, pin::Pin, time::Duration};
@@ -55,7 +56,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) protocol: A,
     pub(super) effects: Effects<A>,
     pub(super) gate: Gate,
-    pub(super) timers: Timers<A::Timer>,
+    pub(super) timers: TimerQueue<A::Timer>,
     pub(super) timer_rng: TimerRng,
     pub(super) timeout_scaler: TimeoutScaler,
     pub(super) clock: Clock,

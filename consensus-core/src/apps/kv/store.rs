@@ -4,13 +4,13 @@ use super::entry::Entry;
 use crate::{
     Decoder, Field, Index, NodeId, StateMachine, Wire,
     contract::register::Version,
+    hashed::{Keyed, Table},
     kv::{self, Operation, Outcome, decode, encode},
     wire::put_payload,
 };
 use alloc::{sync::Arc, vec, vec::Vec};
 use bytes::Bytes;
 use core::{cell::RefCell, fmt, hash::Hasher};
-use hashbrown::HashTable;
 use rustc_hash::FxHasher;
 
 /// The number of hash partitions. A snapshot shares all partitions, and a write to a shared
@@ -18,7 +18,7 @@ use rustc_hash::FxHasher;
 /// of the whole state. A partition that is not shared is written in place.
 const PARTS: usize = 1024;
 /// A store with at most this many keys has a single partition. A node may have thousands of small
-/// stores, and the empty partitions alone would take 32 KiB per store.
+/// stores, and the empty partitions alone would take 40 KiB per store.
 const SINGLE_PART_KEYS_MAX: usize = 256;
 
 /// A partition, and whether a snapshot may share it. An unshared partition needs no check of a
@@ -63,28 +63,35 @@ impl Held {
 /// One partition of the keys. Iteration is always followed by a sort, so nothing depends on hash
 /// order.
 #[derive(Clone, Default)]
-struct Part(HashTable<Entry>);
+struct Part(Table<Vec<u8>, Entry>);
+
+impl Keyed for Entry {
+    type Key = [u8];
+
+    #[inline]
+    fn key(&self) -> &[u8] {
+        self.key()
+    }
+
+    #[inline]
+    fn key_hash(&self) -> u64 {
+        hash(self.key())
+    }
+}
 
 impl Part {
     fn sorted(&self) -> Vec<&Entry> {
-        let mut entries: Vec<&Entry> = self.0.iter().collect();
-        entries.sort_unstable_by(|one, other| one.key().cmp(other.key()));
-        entries
+        self.0.sorted()
     }
 
     #[inline]
     fn find(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
-        self.0.find(hash, |entry| entry.key() == key)
+        self.0.find(hash, key)
     }
 
     #[inline]
     fn entry(&mut self, hash: u64, key: &[u8]) -> &mut Entry {
-        let is_its = |entry: &Entry| entry.key() == key;
-        let rehash = |entry: &Entry| self::hash(entry.key());
-        self.0
-            .entry(hash, is_its, rehash)
-            .or_insert_with(|| Entry::new(key))
-            .into_mut()
+        self.0.find_or_insert_with(hash, key, || Entry::new(key))
     }
 }
 
@@ -155,11 +162,10 @@ const fn place(hash: u64, parts: usize) -> usize {
 #[cold]
 fn split(whole: Part) -> Vec<Held> {
     let mut parts = vec![Held::Owned(Part::default()); PARTS];
-    for entry in whole.0 {
-        let rehash = |entry: &Entry| hash(entry.key());
-        let hash = rehash(&entry);
+    for entry in whole.0.into_unordered() {
+        let hash = entry.key_hash();
         let Part(part) = parts[place(hash, PARTS)].part_mut();
-        part.insert_unique(hash, entry, rehash);
+        part.insert_unique(hash, entry);
     }
     parts
 }

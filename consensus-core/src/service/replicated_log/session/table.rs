@@ -1,10 +1,12 @@
 //! A copy-on-write table of sessions by client, which can be snapshotted cheaply.
 
 use super::Session;
-use crate::ClientId;
+use crate::{
+    ClientId,
+    hashed::{self, Keyed},
+};
 use alloc::{sync::Arc, vec::Vec};
-use core::{hash::Hasher, mem};
-use hashbrown::{HashTable, hash_table::OccupiedEntry};
+use core::{fmt, hash::Hasher, mem};
 use rustc_hash::FxHasher;
 
 /// The approximate maximum number of sessions per partition, until there are [`PARTS_MAX`]
@@ -17,15 +19,35 @@ const PARTS_MAX: usize = 1 << 10;
 /// Sessions in hash partitions. Clones share each partition until one of them modifies it and
 /// thereby copies it.
 ///
-/// Iteration is always followed by a sort, so nothing depends on hash order. The hash is not keyed:
-/// a client that can open arbitrary sessions can evict all others anyway, and gains nothing from
-/// slowing down lookups.
-#[derive(Clone, Debug)]
+/// Iteration is always followed by a sort, so nothing depends on hash order.
+#[derive(Clone)]
 pub(super) struct Table {
     /// Initially empty, then a power of two in length. Most groups have few sessions, and a node
     /// may have thousands of groups.
-    parts: Vec<Arc<HashTable<Session>>>,
+    parts: Vec<Arc<Partition>>,
     count: usize,
+}
+
+type Partition = hashed::Table<ClientId, Session>;
+
+impl Keyed for Session {
+    type Key = ClientId;
+
+    #[inline]
+    fn key(&self) -> &ClientId {
+        &self.client
+    }
+
+    #[inline]
+    fn key_hash(&self) -> u64 {
+        hash(self.client)
+    }
+}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.sorted()).finish()
+    }
 }
 
 #[inline]
@@ -55,7 +77,7 @@ impl Table {
     }
 
     #[inline]
-    fn part_mut(&mut self, hash: u64) -> Option<&mut HashTable<Session>> {
+    fn part_mut(&mut self, hash: u64) -> Option<&mut Partition> {
         let place = self.place(hash);
         self.parts.get_mut(place).map(Arc::make_mut)
     }
@@ -64,14 +86,14 @@ impl Table {
     pub(super) fn find(&self, client: ClientId) -> Option<&Session> {
         let hash = hash(client);
         let part = self.parts.get(self.place(hash))?;
-        part.find(hash, |session| session.client == client)
+        part.find(hash, &client)
     }
 
     #[inline]
     pub(super) fn find_mut(&mut self, client: ClientId) -> Option<&mut Session> {
         let hash = hash(client);
         let part = self.part_mut(hash)?;
-        part.find_mut(hash, |session| session.client == client)
+        part.find_mut(hash, &client)
     }
 
     /// Adds the session of a client that has none yet.
@@ -86,7 +108,7 @@ impl Table {
     fn put(&mut self, session: Session) {
         let place = hash(session.client);
         if let Some(part) = self.part_mut(place) {
-            part.insert_unique(place, session, |session| hash(session.client));
+            part.insert_unique(place, session);
         }
     }
 
@@ -96,7 +118,7 @@ impl Table {
         let count = (2 * self.parts.len()).max(1);
         let parts = (0..count).map(|_| Arc::default()).collect();
         for part in mem::replace(&mut self.parts, parts) {
-            for session in Arc::unwrap_or_clone(part) {
+            for session in Arc::unwrap_or_clone(part).into_unordered() {
                 self.put(session);
             }
         }
@@ -108,8 +130,7 @@ impl Table {
         let Some(part) = self.part_mut(hash) else {
             return false;
         };
-        let found = part.find_entry(hash, |session| session.client == client);
-        let is_removed = found.map(OccupiedEntry::remove).is_ok();
+        let is_removed = part.remove(hash, &client).is_some();
         self.count -= usize::from(is_removed);
         is_removed
     }
@@ -117,7 +138,7 @@ impl Table {
     /// All sessions, sorted by client.
     pub(super) fn sorted(&self) -> impl Iterator<Item = &Session> {
         let parts = self.parts.iter();
-        let mut sessions: Vec<&Session> = parts.flat_map(|part| part.iter()).collect();
+        let mut sessions: Vec<&Session> = parts.flat_map(|part| part.unordered()).collect();
         sessions.sort_unstable_by_key(|session| session.client);
         sessions.into_iter()
     }
