@@ -142,14 +142,14 @@ impl<C: Caller> Load<C> {
         let backs_off = question.account.is_some() && self.caller.options().backoff;
         let mut aborts = 0;
         loop {
-            let sent = self.now();
+            let sent = backs_off.then(|| self.now());
             let body = question.body.clone();
             let (outcome, answer) = self
                 .ask(client, intended, group, client.sequence(), body)
                 .await;
-            if !backs_off {
+            let Some(sent) = sent else {
                 return (outcome, answer);
-            }
+            };
             if outcome == Outcome::Done {
                 client.backoff.on_commit(self.now() - sent);
                 return (outcome, answer);

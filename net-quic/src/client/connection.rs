@@ -103,7 +103,10 @@ impl Future for PendingResponse<'_> {
 
 impl Drop for PendingResponse<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = &mut *self.connection.waiting() {
+        // Whoever ended the call has taken its sender out of the table.
+        if !self.receiver.is_terminated()
+            && let Some(waiting) = &mut *self.connection.waiting()
+        {
             waiting.remove(&self.id);
         }
     }

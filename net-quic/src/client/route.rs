@@ -7,7 +7,7 @@
 use super::liveness::{self, Liveness, PERIOD_MIN as SILENCE};
 use super::nearest::Preference;
 use super::{Client, answer};
-use crate::client::connection::ClientConnection;
+use crate::client::connection::{ClientConnection, PendingResponse};
 use crate::client::directory::Directory;
 use crate::error::CallError;
 use crate::transport::call::ClientRequest;
@@ -21,6 +21,7 @@ use consensus_core::{
 use futures_util::{FutureExt as _, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     convert::Infallible,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -126,7 +127,8 @@ impl Client {
         what: LeaderRequest,
         repeats: ResendPolicy,
     ) -> Result<Answer, CallError> {
-        let until = deadline::within(timeout);
+        let mut now = Instant::now();
+        let until = deadline::after(now, timeout);
         let directory = self.directory();
         let mut failed = CallError::Timeout;
         // The last target that this client could not connect to, for the error message.
@@ -136,16 +138,23 @@ impl Client {
         let mut hints = Hints::default();
         let leader = &*self.leader;
         let mut node = self.first_target(repeats);
-        while let Some(wanted) = node.filter(|_| Instant::now() < until) {
+        while let Some(wanted) = node.filter(|_| now < until) {
             let since = leader.epoch();
-            let reached = tokio::select! {
-                biased;
-                reached = self.reach(wanted, until, repeats) => reached,
-                // Nothing has been sent yet, so the new leader can be tried immediately.
-                next = leader.led_by_another(wanted, since) => {
-                    self.suspend_nearest(wanted);
-                    (node, absent) = (Some(next), None);
-                    continue;
+            let reached = match self.usable_connection(wanted, repeats) {
+                Some(connection) => Ok((wanted, connection)),
+                None => {
+                    let reached = tokio::select! {
+                        biased;
+                        reached = self.connect_from(wanted, until, repeats) => reached,
+                        // Nothing has been sent yet, so the new leader can be tried immediately.
+                        next = leader.led_by_another(wanted, since).boxed() => {
+                            self.suspend_nearest(wanted);
+                            (node, absent, now) = (Some(next), None, Instant::now());
+                            continue;
+                        }
+                    };
+                    now = Instant::now();
+                    reached
                 }
             };
             let (at, connection) = match reached {
@@ -153,7 +162,7 @@ impl Client {
                 Err(error) => {
                     failed = error;
                     sleep_until(until.min(Instant::now() + PAUSE)).await;
-                    node = directory.preferred(leader);
+                    (node, now) = (directory.preferred(leader), Instant::now());
                     continue;
                 }
             };
@@ -166,7 +175,7 @@ impl Client {
             } else if unreached == Some(at) {
                 unreached = None;
             }
-            if Instant::now() >= until {
+            if now >= until {
                 // A request sent now would time out, and its outcome would be unknown.
                 if at != wanted {
                     absent = directory.node(wanted).map(|known| (wanted, known));
@@ -174,7 +183,7 @@ impl Client {
                 break;
             }
             let request = |id| what.clone().request(id);
-            let sent = Instant::now();
+            let sent = now;
             let mut waiting = Waiting {
                 client: self,
                 node: at,
@@ -182,7 +191,7 @@ impl Client {
                 sent,
                 has_ended: false,
             };
-            let asked = self.ask(at, &connection, request, until, repeats).await;
+            let asked = self.ask(&waiting, request, until, repeats).await;
             waiting.has_ended = true;
             absent = None;
             let next = match asked {
@@ -263,7 +272,7 @@ impl Client {
                 // election time to finish.
                 sleep_until(until.min(Instant::now() + PAUSE)).await;
             }
-            node = Some(next);
+            (node, now) = (Some(next), Instant::now());
         }
         // The call was not executed: any attempt with an unknown outcome has returned above.
         if let Some((node, known)) = absent {
@@ -329,18 +338,6 @@ impl Client {
 
     /// Returns a connection to `wanted`, or to a later node if `wanted` is unresponsive. Any node
     /// can redirect to the leader.
-    async fn reach(
-        &self,
-        wanted: NodeId,
-        until: Instant,
-        policy: ResendPolicy,
-    ) -> Result<(NodeId, Arc<ClientConnection>), CallError> {
-        match self.usable_connection(wanted, policy) {
-            Some(connection) => Ok((wanted, connection)),
-            None => self.connect_from(wanted, until, policy).await,
-        }
-    }
-
     fn connect_from(
         &self,
         wanted: NodeId,
@@ -368,17 +365,15 @@ impl Client {
         })
     }
 
-    /// Sends a request to the presumed leader. While it is unresponsive, connects to other nodes so
-    /// that they can report a new leader.
+    /// Sends a request to the presumed leader.
     async fn ask(
         &self,
-        node: NodeId,
-        connection: &ClientConnection,
+        call: &Waiting<'_>,
         request: impl FnOnce(u64) -> ClientRequest,
         until: Instant,
         repeats: ResendPolicy,
     ) -> Result<Answer, CallError> {
-        let asked = Instant::now();
+        let (node, connection, asked) = (call.node, call.connection, call.sent);
         let since = self.leader.epoch();
         let request = self.naming(connection, node, request)?;
         let mut response = connection.send(request)?;
@@ -390,6 +385,21 @@ impl Client {
             }
             silent += liveness::period(connection.round_trip());
         }
+        Box::pin(self.await_late_response(call, response, since, silent..until, repeats)).await
+    }
+
+    /// Waits for a response that is overdue. During `search`, connects to other nodes so that they
+    /// can report a leader after the epoch `since`.
+    async fn await_late_response(
+        &self,
+        call: &Waiting<'_>,
+        mut response: PendingResponse<'_>,
+        since: Epoch,
+        search: Range<Instant>,
+        repeats: ResendPolicy,
+    ) -> Result<Answer, CallError> {
+        let (node, connection, asked) = (call.node, call.connection, call.sent);
+        let (silent, until) = (search.start, search.end);
         let witnesses = async {
             sleep_until(silent).await;
             // If the node has restarted, this packet makes the new process reset the connection.
