@@ -370,7 +370,8 @@ async fn progress(
 pub(crate) fn admit(connection: &Connection, limits: &Limits) {
     // One more for the stream of the hellos.
     let streams = 1 + STREAMS;
-    let room = u64::from(streams) * u64::from(limits.stream_receive_window);
+    // The streams of the log and bulk classes can stall too.
+    let room = u64::from(streams + 2) * u64::from(limits.stream_receive_window);
     let window = VarInt::from_u64(u64::from(limits.receive_window) + room);
     connection.set_receive_window(window.unwrap_or(VarInt::MAX));
     connection.set_send_window(limits.send_window.saturating_add(room));

@@ -70,13 +70,16 @@ pub struct Limits {
     /// because TLS checks certificates only during a handshake. `Duration::MAX` disables this.
     /// Default 1 h.
     pub connection_age: Duration,
-    /// The receive window of a connection, in bytes. Default 16 MiB. Between nodes, five times the
-    /// [`stream_receive_window`](Self::stream_receive_window) is added for snapshots.
+    /// The receive window of a client's connection, and of any connection before it is
+    /// authenticated, in bytes. Default 4 MiB. Between nodes, seven times the
+    /// [`stream_receive_window`](Self::stream_receive_window) is added for log entries and
+    /// snapshots, which bounds the memory for a stalled peer.
     pub receive_window: u32,
-    /// The receive window of a stream, in bytes. Default 4 MiB.
+    /// The receive window of a stream, in bytes: the most that a follower can be sent per round
+    /// trip. Default 16 MiB, like the protocols' `inflight_bytes_max`.
     pub stream_receive_window: u32,
     /// The most unacknowledged bytes sent on a connection. Default 16 MiB. Between nodes, the same
-    /// amount is added for snapshots as to the receive window.
+    /// amount is added as to the receive window.
     pub send_window: u64,
     /// The rate limit for sending a snapshot to one peer. Default 24 MiB/s, or 1 GiB in 43 s. With
     /// all nodes on one two-core machine, a transfer multiplies the p99 latency of requests by 1.6
@@ -127,8 +130,8 @@ impl Default for Limits {
             idle_timeout: Duration::from_secs(5),
             keep_alive: Duration::from_millis(1500),
             connection_age: Duration::from_secs(3600),
-            receive_window: 16 << 20,
-            stream_receive_window: 4 << 20,
+            receive_window: 4 << 20,
+            stream_receive_window: 16 << 20,
             send_window: 16 << 20,
             snapshot_bytes_per_second: 24 << 20,
             initial_rtt: Duration::from_millis(50),

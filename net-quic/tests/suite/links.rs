@@ -301,3 +301,39 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
     ));
     assert_eq!(one.count(Counter::DroppedOversize), 1);
 }
+
+/// The bytes that a peer accepts without reading are the most that a long link carries per round
+/// trip. A leader may have 16 MiB in flight.
+#[test]
+fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
+    in_virtual_time(async {
+        let ca = authority();
+        let settings = |id: u16| {
+            let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
+            settings.limits.queue_bytes = 2 << 20;
+            settings
+        };
+        let mut sender = start(settings(1));
+        let stalled = Endpoint::bind(settings(2)).unwrap();
+        let _peers = stalled.peers(GROUP, Stuck(Arc::default()));
+        sender
+            .endpoint
+            .set_members([(NodeId(2), stalled.local_address().unwrap())].into());
+        sender.connected_to(2).await;
+        let mut mebibytes = 0;
+        while sender.count(Counter::DroppedFull) == 0 {
+            mebibytes += 1;
+            assert!(mebibytes < 24, "a stalled peer takes unbounded memory");
+            let payload = vec![1; 1 << 20].into();
+            sender.say(
+                2,
+                Message::Entry {
+                    number: mebibytes,
+                    payload,
+                },
+            );
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        assert!(mebibytes > 16, "{mebibytes} MiB");
+    });
+}
