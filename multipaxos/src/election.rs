@@ -149,10 +149,14 @@ impl MultiPaxos {
         let from = ballot.node;
         let skips_disk = planted!(self.config.options, PromiseBeforeDisk);
         let message = match self.page(after) {
-            Ok(page) => Message::Promise {
-                ballot,
-                page: Box::new(page),
-            },
+            Ok(page) => {
+                let bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
+                self.heartbeats.on_page_sent(bytes.sum());
+                Message::Promise {
+                    ballot,
+                    page: Box::new(page),
+                }
+            }
             Err(Unavailable::Evicted) => {
                 return self.defer(from, Deferred::Promise { ballot, after });
             }

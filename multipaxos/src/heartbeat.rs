@@ -32,6 +32,8 @@ use consensus_core::{
 const ROUNDS: u64 = 2;
 /// Repeats of a prepare after which the entries sent in response are presumed lost.
 const REPEATS: u8 = 2;
+/// The bytes of a promise that even a slow link carries in one heartbeat round.
+const PROMISE_BYTES_PER_ROUND: usize = 8 << 10;
 
 /// Rounds without a report from the disk after which a large write counts as hung.
 const LARGE_WRITE_ROUNDS: u8 = 6;
@@ -105,6 +107,8 @@ pub(crate) struct HeartbeatState {
     candidate_advanced: bool,
     /// Limits how often a promise page is resent to the candidate.
     resend_backoff: Backoff,
+    /// Rounds for which the last promise page may still be on its way to the candidate.
+    page_rounds: usize,
     /// The campaign timer is set.
     pub(crate) armed: bool,
     /// The chosen index at the end of each of the last rounds, newest first.
@@ -132,6 +136,7 @@ impl HeartbeatState {
             candidate: (Ballot::ZERO, Index::ZERO),
             candidate_advanced: false,
             resend_backoff: Backoff::new(REPEATS),
+            page_rounds: 0,
             armed: false,
             chosen: [Index::ZERO; 3],
             yielded: false,
@@ -238,6 +243,7 @@ impl HeartbeatState {
         if is_new {
             self.candidate = (ballot, after);
             self.candidate_advanced = true;
+            self.page_rounds = 0;
             self.resend_backoff.answered();
         }
         is_new
@@ -245,7 +251,24 @@ impl HeartbeatState {
 
     /// Whether to resend the entries in response to a retried prepare.
     pub(crate) fn should_resend(&mut self) -> bool {
-        self.resend_backoff.is_due()
+        self.page_rounds == 0 && self.resend_backoff.is_due()
+    }
+
+    /// Allows time for a promise page with `bytes` of values to cross a slow link. A resend or a
+    /// campaign during that time would only start the transfer again.
+    pub(crate) const fn on_page_sent(&mut self, bytes: usize) {
+        self.page_rounds = bytes / PROMISE_BYTES_PER_ROUND;
+    }
+
+    /// Ends a round. Returns whether the candidate has advanced, or may still be receiving a page.
+    fn is_candidate_active(&mut self, leader: Ballot) -> bool {
+        let (ballot, _) = self.candidate;
+        let is_reachable = self.recent().any(|status| status.peer == ballot.node);
+        self.page_rounds = match is_reachable && leader < ballot {
+            true => self.page_rounds.saturating_sub(1),
+            false => 0,
+        };
+        core::mem::take(&mut self.candidate_advanced) || self.page_rounds > 0
     }
 }
 
@@ -492,7 +515,7 @@ impl MultiPaxos {
         }
         self.leader = seen;
         self.heartbeats.yielded &= seen == Ballot::ZERO;
-        let candidate_is_active = core::mem::take(&mut self.heartbeats.candidate_advanced);
+        let candidate_is_active = self.heartbeats.is_candidate_active(seen);
         let idle = candidate_is_active
             || !self.heartbeats.connected
             || !self.config.options.elections

@@ -260,7 +260,7 @@ impl Field for Page {
 codec! {
     Message version 1 {
         1 since 1 Control => Prepare { ballot, after, released },
-        2 since 1 Control => Promise { ballot, page },
+        2 since 1 Log => Promise { ballot, page },
         3 since 1 Control => Trimmed { ballot, through },
         4 since 1 Control => Reject { ballot, promised },
         5 since 1 Log => Accept { ballot, run, chosen },

@@ -1,6 +1,7 @@
 //! When heartbeats wait for the disk.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, payload_bytes};
+use consensus_core::{Class, Wire as _};
 use multipaxos::{Message, Options, Timer};
 use std::time::Duration;
 
@@ -36,4 +37,35 @@ fn a_node_falls_silent_if_a_large_write_hangs() {
 #[test]
 fn heartbeats_wait_for_a_small_write() {
     assert_eq!(heartbeats_during_a_write(100, 2), 0);
+}
+
+/// Each promise takes many heartbeat rounds to arrive. Neither the candidate nor the acceptors may
+/// give up on the election meanwhile.
+#[test]
+fn large_promises_on_slow_links_elect_a_leader() {
+    for nodes in [3, 5] {
+        let mut cluster = Cluster::new(nodes, Options::default());
+        cluster.run(Duration::from_secs(1));
+        let leader = cluster.leaders()[0];
+        let followers = || (1..=nodes).filter(|node| *node != leader);
+        for from in followers() {
+            for to in followers().filter(|to| *to != from) {
+                let per_byte = Duration::from_nanos(2_000 + 300 * u64::from(from));
+                cluster.limit_bandwidth((from, to), per_byte, payload_bytes);
+            }
+        }
+        // The followers accept the command, and never learn that it is chosen.
+        cluster.propose(leader, &"x".repeat(512 << 10));
+        let accepts = cluster.network.clone();
+        cluster.stop(leader);
+        cluster.network = accepts;
+        cluster.sent.clear();
+        cluster.run(Duration::from_secs(4));
+        assert_eq!(cluster.leaders().len(), 1, "{nodes} nodes");
+        let messages = cluster.sent.iter().map(|(_, _, message)| message);
+        let mut promises = messages.filter(|message| matches!(message, Message::Promise { .. }));
+        let promise = promises.next().expect("an election");
+        assert!(payload_bytes(promise) >= 512 << 10);
+        assert_ne!(promise.class(), Class::Control, "heartbeats would wait");
+    }
 }
