@@ -50,6 +50,8 @@ pub(crate) struct Reads {
     confirmed: Option<Time>,
     /// Whether lease reads are disabled for the rest of this term.
     lease_void: bool,
+    #[cfg(feature = "faults")]
+    requests_count_as_heartbeats: bool,
 }
 
 impl Reads {
@@ -150,6 +152,15 @@ impl Reads {
 }
 
 impl Raft {
+    /// Plants a bug in a leader, for the rest of its term: a read request counts as a response to
+    /// the latest heartbeat round, so it confirms other reads and extends the lease.
+    #[cfg(feature = "faults")]
+    pub fn count_read_requests_as_heartbeats(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.reads.requests_count_as_heartbeats = true;
+        }
+    }
+
     pub(crate) fn on_read(&mut self, now: Time, token: Token, effects: &mut Effects<Self>) {
         match self.role {
             Role::Leader(_) => self.read(now, Reader::Own(token), effects),
@@ -164,6 +175,13 @@ impl Raft {
         (boot, number): (Boot, u64),
         effects: &mut Effects<Self>,
     ) {
+        #[cfg(feature = "faults")]
+        if let Role::Leader(leader) = &self.role
+            && leader.reads.requests_count_as_heartbeats
+        {
+            let round = leader.reads.round;
+            self.on_heard(now, from, round, effects);
+        }
         self.read(now, Reader::Peer(from, boot, number), effects);
     }
 

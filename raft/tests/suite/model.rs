@@ -90,6 +90,53 @@ fn one_leader_and_a_crash() {
     assert!(found.states > 1_000, "{found}");
 }
 
+/// Node 2 reads at any point of an election and of the first commit.
+fn with_a_read(options: &Options) -> Exploration {
+    let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
+    let bounds = Bounds {
+        alarms: 2,
+        messages: 3,
+        ..NARROW
+    };
+    let world = World::<Raft>::new(options, &members, bounds).expect("the options fit");
+    world
+        .ask(
+            NodeId(2),
+            Request::Read {
+                token: consensus_core::Token(1),
+            },
+        )
+        .remember(|event| matches!(event, Event::ReadReady { .. }))
+        .always(
+            "a read covers the first entry of the leader's term",
+            |state| {
+                !state.told().any(
+                    |(_, event)| matches!(event, Event::ReadReady { index, .. } if index.0 == 0),
+                )
+            },
+        )
+        .sometimes("a follower is sent its read index", |state| {
+            state
+                .network()
+                .any(|sent| matches!(sent.message, raft::Message::ReadIndexed { .. }))
+        })
+        .explore()
+}
+
+#[test]
+fn a_follower_reads_only_after_the_first_commit() {
+    with_a_read(&plain()).assert_complete("a follower's read", 100, &[]);
+    #[cfg(feature = "faults")]
+    {
+        let fault = Some(raft::PlantedBug::ReadBeforeOwnCommit);
+        assert!(
+            with_a_read(&Options { fault, ..plain() })
+                .counterexample
+                .is_some()
+        );
+    }
+}
+
 /// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
 /// ones.
 fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {

@@ -2,10 +2,10 @@
 
 use crate::cluster::{Group, Node, NodeExt as _, config};
 use consensus_core::{
-    Boot, Input, Token,
-    contract::replicated_log::{Event, Request},
+    Boot, Input, NodeId, Token,
+    contract::replicated_log::{Event, MemberChange, Request},
 };
-use raft::{Message, Timer};
+use raft::{Config, Message, Raft, Timer};
 
 /// The read joins the heartbeat's round, which no other node exists to confirm.
 #[test]
@@ -33,14 +33,89 @@ fn served_after(leader: &mut Node, sender: u16, message: Message) -> Vec<u16> {
     responses.map(|(node, _)| node.0).collect()
 }
 
-#[test]
-fn a_request_confirms_no_read_but_its_own() {
-    let mut group = Group::led(3);
-    let leader = group.node(1);
+/// Node 1 as the leader of term 1, after `supporters` have voted and stored its first entry.
+fn elected(config: Config, supporters: &[u16]) -> Node {
+    let mut leader = Node::with(config, []);
+    leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
+    let vote = |pre| Message::Vote {
+        term: 1,
+        granted: true,
+        pre,
+    };
+    let appended = Message::Appended {
+        term: 1,
+        matched: consensus_core::Index(1),
+    };
+    for message in [vote(true), vote(false), appended] {
+        for supporter in supporters {
+            leader.receive(*supporter, message.clone());
+        }
+    }
     leader.events.clear();
+    leader
+}
+
+/// The number of the leader's own reads that are served without any heartbeat response. One read
+/// precedes a follower's request, and one follows it and could use a lease.
+fn own_reads_served(prepare: fn(&mut Raft)) -> usize {
+    let mut leader = elected(
+        Config {
+            lease_percent: Some(50),
+            ..config(1, 3)
+        },
+        &[2],
+    );
+    prepare(&mut leader.protocol);
     leader.batch([Input::Request(Request::Read { token: Token(1) })]);
-    assert_eq!(served_after(leader, 2, REQUEST), [2]);
-    assert_eq!(leader.events, []);
+    assert_eq!(served_after(&mut leader, 2, REQUEST), [2]);
+    leader.batch([Input::Request(Request::Read { token: Token(2) })]);
+    leader
+        .events
+        .iter()
+        .filter(|event| matches!(event, Event::ReadReady { .. }))
+        .count()
+}
+
+#[test]
+fn a_request_confirms_no_other_read_and_grants_no_lease() {
+    assert_eq!(own_reads_served(|_| {}), 0);
+    #[cfg(feature = "faults")]
+    assert_eq!(own_reads_served(Raft::count_read_requests_as_heartbeats), 2);
+}
+
+/// The nodes whose requests are served at once while the voters change from 1, 2, 3 to 1, 2, 4.
+/// Node 5 is a learner.
+fn served_in_a_joint_configuration(configure: fn(&mut Config)) -> Vec<u16> {
+    let mut config = config(1, 5);
+    let all = config.members.voters.clone();
+    let members = |nodes: &[usize]| nodes.iter().map(|node| all[node - 1].clone()).collect();
+    config.members.voters = members(&[1, 2, 3]);
+    config.members.learners = members(&[4, 5]);
+    configure(&mut config);
+    let mut leader = elected(config, &[2, 3, 4]);
+    let changes = vec![
+        MemberChange::Promote(NodeId(4)),
+        MemberChange::Remove(NodeId(3)),
+    ];
+    leader.batch([Input::Request(Request::ChangeMembers {
+        token: Token(1),
+        changes,
+    })]);
+    (2..=5)
+        .flat_map(|sender| served_after(&mut leader, sender, REQUEST))
+        .collect()
+}
+
+#[test]
+fn a_request_counts_only_in_the_configurations_in_which_its_sender_votes() {
+    assert_eq!(served_in_a_joint_configuration(|_| {}), [2]);
+    #[cfg(feature = "faults")]
+    assert_eq!(
+        served_in_a_joint_configuration(
+            |config| config.fault = Some(raft::PlantedBug::AnswersUnconfirmed)
+        ),
+        [2, 3, 4, 5]
+    );
 }
 
 #[test]
