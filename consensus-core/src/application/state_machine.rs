@@ -119,6 +119,14 @@ pub trait StateMachine {
         None
     }
 
+    /// Whether a request would take more time, memory or space than a replica can spare. The node
+    /// that serves the request then rejects it as too large, before it can enter the log and stop
+    /// every replica. Only that node is asked, so the result need not be deterministic.
+    fn exceeds_limits(&self, body: &[u8]) -> bool {
+        let _ = body;
+        false
+    }
+
     /// Whether a client request is read-only and can bypass the log.
     fn is_read(&self, body: &[u8]) -> bool {
         let _ = body;

@@ -143,6 +143,10 @@ impl<S: StateMachine> StateMachine for Shared<S> {
         self.state().read(applied, query)
     }
 
+    fn exceeds_limits(&self, body: &[u8]) -> bool {
+        self.state().exceeds_limits(body)
+    }
+
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
         self.state().who_leads(body, leader)
     }

@@ -252,9 +252,15 @@ where
                 .map_or(Refusal::NotLeader(None), |_| Refusal::Busy);
             return out.answer(call.id, Answer::Refused(refusal));
         }
-        match self.consult(|machine| machine.who_leads(&call.body, self.leader)) {
+        let immediate_response = |machine: &S| {
+            if call.sequence != Sequence(0) && machine.exceeds_limits(&call.body) {
+                return Some(Answer::Refused(Refusal::TooLarge));
+            }
+            machine.who_leads(&call.body, self.leader).map(Answer::Done)
+        };
+        match self.consult(immediate_response) {
             Some(None) => {}
-            Some(Some(answer)) => return out.answer(call.id, Answer::Done(answer)),
+            Some(Some(answer)) => return out.answer(call.id, answer),
             None => return out.answer(call.id, Answer::Refused(Refusal::Malformed)),
         }
         self.waiting += 1;

@@ -108,6 +108,10 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.ask(body, |machine| machine.is_read(body))
     }
 
+    fn exceeds_limits(&self, body: &[u8]) -> bool {
+        self.machine.exceeds_limits(body)
+    }
+
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
         self.ask(body, |machine| machine.who_leads(body, leader))
     }
