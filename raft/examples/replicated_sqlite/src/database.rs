@@ -16,6 +16,7 @@ use crate::{
     response,
     schema::unbatched_tables,
     script::Script,
+    trial::Trials,
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -29,7 +30,7 @@ use std::{
     io::{self, Write as _},
     mem,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Instant,
 };
 
@@ -46,6 +47,9 @@ const TIERS: [(i32, u64); 4] = [
     (4 << 20, 1_000),
     (LENGTH_MAX, 4_000),
 ];
+
+/// Twice the memory that the values of a statement may take.
+const TRIAL_HEAP_BYTES: u64 = 512 << 20;
 
 const OUT_OF_ROWIDS: &str = "the last rowid of an AUTOINCREMENT table is used up: delete the \
     table's row in sqlite_sequence to continue after its largest rowid";
@@ -67,6 +71,7 @@ pub struct Database {
     /// Empty until the node sets it.
     owner: String,
     command_steps: u64,
+    trials: Option<Mutex<Trials>>,
     /// Simulates a full disk.
     #[cfg(test)]
     max_pages: Option<i64>,
@@ -114,10 +119,17 @@ impl Database {
             owner: String::from_utf8_lossy(&owner).into_owned(),
             writer,
             command_steps: COMMAND_STEPS,
+            trials: None,
             #[cfg(test)]
             max_pages: None,
             _lock: lock,
         })
+    }
+
+    /// Tries each text of a client first. The program must pass `trial::ARGUMENT` to `trial::serve`.
+    pub fn with_trials(mut self) -> Self {
+        self.trials = Some(Mutex::new(Trials::new(&self.file)));
+        self
     }
 
     /// Replaces the long-lived connections, so that their schema and statistics are always exactly
@@ -307,6 +319,44 @@ impl Database {
     }
 }
 
+/// Runs a text and rolls it back, with a limit on the heap of the whole process. Fails if the text
+/// would stop a replica, or adds more than `growth_max` bytes. A rejection is no failure.
+pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<()> {
+    let Ok(script) = Script::parse(text) else {
+        return Ok(());
+    };
+    for (length, divisor) in TIERS {
+        let (guard, mode, budget) = if script.is_read_only() {
+            let started = Instant::now();
+            (
+                Guard::reader(file)?,
+                Mode::Query,
+                Budget::Time { started, length },
+            )
+        } else {
+            let guard = Guard::writer(file)?;
+            let connection = &guard.connection;
+            let pragma =
+                |name| connection.pragma_query_value(None, name, |row| row.get::<_, u64>(0));
+            let pages_max = pragma("page_count")? + growth_max / pragma("page_size")?;
+            connection.pragma_update(None, "max_page_count", pages_max)?;
+            connection.execute_batch("BEGIN IMMEDIATE")?;
+            reset_command_state(connection)?;
+            let steps = COMMAND_STEPS / divisor;
+            (guard, Mode::Isolated, Budget::Steps { steps, length })
+        };
+        guard
+            .connection
+            .pragma_update(None, "hard_heap_limit", TRIAL_HEAP_BYTES)?;
+        match guard.run(&script, mode, budget, Arc::default()) {
+            Err(Failure::TooLong) => {}
+            Err(Failure::Local(error)) => return Err(error),
+            Ok(_) | Err(Failure::Rejected(_)) => break,
+        }
+    }
+    Ok(())
+}
+
 /// Blanks the owner, and sets `last_insert_rowid()` and `changes()` to zero.
 fn reset_command_state(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(&format!(
@@ -398,6 +448,13 @@ impl StateMachine for Database {
     fn applied_result(&self, index: Index) -> Option<Bytes> {
         let response = stored(&self.writer.connection, index).ok()?;
         response.filter(|_| index != Index::ZERO).map(Bytes::from)
+    }
+
+    fn exceeds_limits(&self, body: &[u8]) -> bool {
+        self.trials.as_ref().is_some_and(|trials| {
+            let mut trials = trials.lock().unwrap_or_else(PoisonError::into_inner);
+            trials.run(body).is_err()
+        })
     }
 
     /// A text that cannot be parsed changes nothing either, so `read` rejects it.

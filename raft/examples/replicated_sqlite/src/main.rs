@@ -31,9 +31,10 @@
 //! larger dump in parts, without its `BEGIN` and `COMMIT` and each with its `PRAGMA` lines.
 //!
 //! Texts run one after another, so a slow text delays all others until it reaches its limit. The
-//! limits stop mistakes, not attacks: a client can still fill the disks, or craft SQL that takes
-//! very much time or memory within one step or while it is compiled. A node that runs out of disk
-//! space or memory stops, and applies the command again at its next start.
+//! leader first tries each text in a child process (`trial.rs`), and rejects a text that takes more
+//! than 512 MiB, a quarter of the free disk space, or four seconds (`SQL_TIMEOUT_SECONDS` in the
+//! environment of nodes and clients). The trial does not see commands that are still in flight. A
+//! node that runs out of disk space or memory stops, and applies the command again at its next start.
 //!
 //! All nodes need the same version of this program and of SQLite, built in the same way: keep the
 //! feature `bundled`. Before an upgrade, stop the clients and let all nodes catch up.
@@ -50,11 +51,12 @@ mod policy;
 mod response;
 mod schema;
 mod script;
+mod trial;
 
-use consensus_core::NodeId;
+use consensus_core::{NodeId, service::Refusal};
 use database::Database;
 use net_quic::{
-    ClusterDir,
+    ClusterDir, SessionError, SessionOptions,
     node::ReplicaNode,
     recovery::{self, RecoveryOptions, Source, Survivor},
 };
@@ -78,6 +80,9 @@ const USAGE: &str = "usage: replicated_sqlite DIR ADDRESS,ADDRESS,… COMMAND
   sql TEXT           prints the rows, or the error; the statements of one text are one transaction
   sql -              reads the text from standard input";
 
+const TOO_LARGE: &str = "the text is too long, or needs too much time, memory or space: \
+    do less at a time, or free space on the leader's disk";
+
 /// For steps that read or copy the whole database.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 
@@ -95,6 +100,10 @@ async fn main() -> ExitCode {
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let trial_timeout = trial::timeout()?;
+    if let [trial::ARGUMENT, file] = words[..] {
+        return Ok(trial::serve(file.as_ref(), trial_timeout)?);
+    }
     let [dir, addresses, command @ ..] = &words[..] else {
         return Err(USAGE.into());
     };
@@ -112,13 +121,18 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
                 _ => cluster,
             };
             let database = Database::open(&database_of(&cluster.data(node)))?;
-            serve(cluster.start(node, database).await?).await
+            serve(cluster.start(node, database.with_trials()).await?).await
         }
         ["join", node, address] => {
             log_to(stderr);
             let (node, address) = (NodeId(node.parse()?), address.parse()?);
             let database = Database::open(&database_of(&cluster.data(node)))?;
-            serve(cluster.join(node, address, database, LONG_TIMEOUT).await?).await
+            serve(
+                cluster
+                    .join(node, address, database.with_trials(), LONG_TIMEOUT)
+                    .await?,
+            )
+            .await
         }
         ["checksum"] => {
             let report = cluster.operator()?.compare_checksums(LONG_TIMEOUT).await?;
@@ -133,8 +147,14 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
                 "-" => io::read_to_string(io::stdin())?,
                 text => text.to_owned(),
             };
-            let mut session = cluster.client()?.session(Duration::from_secs(15)).await?;
-            let rows = response::decode(&session.call(text).await?)?;
+            let timeout = trial_timeout.saturating_mul(4).max(Duration::from_secs(15));
+            // After a second attempt, a rejection could not rule out that the first was executed.
+            let options = SessionOptions::new(timeout).with_attempt(timeout);
+            let mut session = cluster.client()?.session_with(options).await?;
+            let rows = match session.call(text).await {
+                Err(SessionError::Refused(Refusal::TooLarge)) => return Err(TOO_LARGE.into()),
+                response => response::decode(&response?)?,
+            };
             print!("{rows}");
             Ok(())
         }

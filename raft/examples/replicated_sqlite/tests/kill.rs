@@ -226,3 +226,29 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
     assert_eq!(ask("INSERT INTO d VALUES (1, 2, 3)"), Ok(String::new()));
     assert_eq!(ask("SELECT count(*) FROM people"), Ok("2".into()));
 }
+
+/// No budget of steps limits the compiler, or the work within one step.
+#[tokio::test(flavor = "multi_thread")]
+async fn texts_that_sqlite_cannot_interrupt_are_rejected() {
+    let temp = TempDir::new().unwrap();
+    let (nodes, _) = start(&temp.path().join("cluster"));
+    let ask = |text: &str| nodes.ask(&["sql", text]);
+    ask("CREATE TABLE t (x); INSERT INTO t VALUES (1)").unwrap();
+    let levels = (1..=40).map(|n| format!(", c{n} AS (SELECT x + x AS x FROM c{})", n - 1));
+    let doubling = format!(
+        "WITH c0 AS (SELECT x FROM t){} SELECT x FROM c40",
+        levels.collect::<String>()
+    );
+    let quadratic = "SELECT instr(hex(zeroblob(7000000)), hex(zeroblob(3000000)) || 'x')";
+    for query in [doubling.as_str(), quadratic] {
+        for text in [query.to_owned(), format!("INSERT INTO t {query}")] {
+            let reason = ask(&text).expect_err(&text);
+            assert!(
+                reason.contains("too much time, memory or space"),
+                "{reason}"
+            );
+        }
+    }
+    ask("INSERT INTO t VALUES (2)").unwrap();
+    assert_eq!(ask("SELECT sum(x) FROM t"), Ok("3".into()));
+}

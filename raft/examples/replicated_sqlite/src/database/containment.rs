@@ -166,3 +166,19 @@ fn no_object_of_a_client_changes_the_queries_of_the_replica() {
         .unwrap();
     assert_ne!(checksum_of(&database), checksum);
 }
+
+#[test]
+fn a_trial_limits_growth_and_changes_nothing() {
+    with_heap_limit(256 << 20, || {
+        let directory = Directory::new();
+        let database = &mut directory.open();
+        accept(database, "CREATE TABLE t (x); INSERT INTO t VALUES (1)", "");
+        database.end_batch();
+        let before = checksum_of(database);
+        let insert = b"INSERT INTO t VALUES (zeroblob(500000))";
+        assert!(try_text(&database.file, insert, 1 << 20).is_ok());
+        assert!(try_text(&database.file, insert, 100 << 10).is_err());
+        assert!(try_text(&database.file, b"DELETE FROM t", 0).is_ok());
+        assert_eq!(checksum_of(database), before);
+    });
+}
