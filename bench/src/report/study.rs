@@ -121,8 +121,8 @@ impl<'a> Study<'a> {
     }
 
     /// The study as indented JSON, with a final newline. `conclusions` has those of all sections, each
-    /// after the title of its section; `studies` has the sections, and `answers` their short answers
-    /// by name.
+    /// after the title of its section; `studies` has the sections. `answers` has their short answers
+    /// by name, and `figures` the table behind each answer, as rows of text after a header.
     #[must_use]
     #[inline]
     pub fn to_json(&self) -> String {
@@ -131,6 +131,8 @@ impl<'a> Study<'a> {
             conclusions: Vec<String>,
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             answers: BTreeMap<&'a str, String>,
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            figures: BTreeMap<&'a str, Vec<Vec<String>>>,
             schema: u32,
             command: &'a str,
             studies: Vec<Concluded<'a, Experiment>>,
@@ -138,12 +140,15 @@ impl<'a> Study<'a> {
         let mut study = Document {
             conclusions: Vec::new(),
             answers: BTreeMap::new(),
+            figures: BTreeMap::new(),
             schema: SCHEMA,
             command: self.command,
             studies: Vec::new(),
         };
         for section in self.experiments {
             if let Some(answer) = section.answer() {
+                let table = [header(&answer).collect()].into_iter().chain(rows(&answer));
+                study.figures.insert(&section.name, table.collect());
                 study.answers.insert(&section.name, answer.text);
             }
             let conclusions = section.report.conclusions();
@@ -162,19 +167,23 @@ impl<'a> Study<'a> {
 
 /// The figures of an answer as a table for a terminal.
 fn figures(answer: &Answer<'_>) -> String {
-    let titles = answer
-        .columns
-        .iter()
-        .map(|column| column.title.replace(", ", ",\n").replace(" with", "\nwith"));
-    let header = ["algorithm".to_owned()].into_iter().chain(titles);
-    let rows = answer.rows.iter().enumerate().map(|(index, run)| {
+    let titles = header(answer).map(|title| title.replace(", ", ",\n").replace(" with", "\nwith"));
+    table::table_of(titles.collect(), 1, rows(answer).collect())
+}
+
+fn header(answer: &Answer<'_>) -> impl Iterator<Item = String> {
+    let titles = answer.columns.iter().map(|column| column.title.clone());
+    ["algorithm".to_owned()].into_iter().chain(titles)
+}
+
+fn rows(answer: &Answer<'_>) -> impl Iterator<Item = Vec<String>> {
+    answer.rows.iter().enumerate().map(|(index, run)| {
         let cells = answer
             .columns
             .iter()
             .map(|column| column.cells[index].text.clone());
         [run.title()].into_iter().chain(cells).collect()
-    });
-    table::table_of(header.collect(), 1, rows.collect())
+    })
 }
 
 /// A JSON object that opens with `conclusions`. They are computed, so readers ignore them.
