@@ -228,6 +228,8 @@ impl Confirmations {
         blocking(move || {
             // After the endpoint has shut down, another node may own the directory.
             let _permit = writing.try_acquire().map_err(io::Error::other)?;
+            // Write before updating `stored`: a replica that finds its confirmations there does not
+            // wait, so they must be durable by then.
             record.write(&confirmations.directory)?;
             *confirmations.stored() = record;
             Ok(())
@@ -311,6 +313,8 @@ impl Waiter {
             let awaited = self.hold.awaited();
             let obstacle = match awaited.is_empty() {
                 false => describe_wait(&awaited),
+                // Release the messages only after the write. Otherwise a replica could vote, crash,
+                // and then wait again for a member that is down.
                 true => match self.store().await {
                     Ok(()) => return self.bootstrap.release(&self.hold),
                     Err(error) => format!("bootstrap cannot complete: {}", crate::explain(&error)),
@@ -330,6 +334,7 @@ impl Waiter {
     /// False once the replica has stopped.
     fn is_current(&self) -> bool {
         let current = self.bootstrap.hold_of(self.hold.group);
+        // Compare identities, because a restarted replica of this group has a new hold.
         current.is_some_and(|current| Arc::ptr_eq(&current, &self.hold))
     }
 

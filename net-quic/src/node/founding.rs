@@ -165,11 +165,15 @@ impl BootstrapFile {
         let mut founding = self.founding.clone();
         let is_bootstrapped = founding.protocol.is_some() && self.contradiction.is_none();
         if let Some(error) = self.contradiction.take() {
+            // Any record may be a vote or promise that was given under the stored members. Without
+            // records, the stored members are discarded and determined again below.
             if found.durable > Lsn::ZERO {
                 return Err(error);
             }
             founding.founders = Founders::Unknown;
         }
+        // Only the first start records the peers' current disks. On a later start, a peer may be
+        // connected with a replacement disk, which must not pass for the initial member.
         if !is_bootstrapped {
             founding.disks.extend(&found.others);
         }
@@ -231,6 +235,7 @@ impl BootstrapFile {
                 Founders::Unknown => true,
             };
             if is_initial_member {
+                // Never overwrite a recorded disk: it is the evidence against a later blank disk.
                 let known = founding.disks.entry(*node).or_insert(*disk);
                 if is_unknown(known) {
                     *known = *disk;

@@ -155,6 +155,8 @@ impl LineageStore {
     pub(super) fn record_start(&self, log: &Opened) -> Result<(), StartError> {
         let (files, dir) = (&*self.directory.files, &self.directory.dir);
         let is_accepted = read_text(files, &dir.join(ACCEPTANCE))?.is_some();
+        // Two copies of a directory reach the same boot number. The nonce distinguishes their
+        // starts.
         let start = Start {
             boot: log.boot,
             nonce: random_u64()?,
@@ -188,6 +190,8 @@ impl LineageStore {
             stored => stored.map_err(failed("write", &dir.join(LINEAGE.name)))?,
         }
         if is_accepted {
+            // The new generation is durable by now. Remove the marker first: after a crash between
+            // the two removals, a marker without the acceptance would stop the node again.
             self.remove(MARKER)?;
             self.remove(ACCEPTANCE)?;
             tracing::warn!(

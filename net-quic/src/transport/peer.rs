@@ -344,6 +344,8 @@ impl Peer {
         let is_same_disk = state.disk().is_none_or(|disk| disk == hello.disk);
         // Each disk counts its own starts, so boot numbers of different disks cannot be compared.
         if is_same_disk && hello.boot < state.boot {
+            // While the later incarnation is connected, this may be a delayed handshake of its
+            // predecessor, so it is not reported as an old copy.
             return Err(match is_free {
                 false => ConnectionRejected::StaleBoot,
                 true => ConnectionRejected::OldCopy {
@@ -366,6 +368,7 @@ impl Peer {
         if policy.accepted == AcceptedDisks::OfGroups {
             state.first_disk.get_or_insert(hello.disk);
         }
+        // From here on, frames that an earlier incarnation still has in flight are dropped.
         self.run.store(incarnation_of(hello), Relaxed);
         self.version.store(established.version, Relaxed);
         self.frame_bytes_max.store(hello.frame_bytes_max, Relaxed);
@@ -405,6 +408,8 @@ impl Peer {
     /// Detaches a lost connection. Returns true if it was the current one.
     pub(crate) fn lose_connection(&self, connection: &Connection, epochs: [u64; 3]) -> bool {
         let mut state = self.state();
+        // A replaced connection ends later than its successor starts. The epochs keep it from
+        // detaching the successor's streams.
         for (queue, epoch) in self.queues.iter().zip(epochs) {
             queue.detach(epoch);
         }
@@ -480,6 +485,7 @@ impl PeerTable {
             return (peer, false);
         }
         let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        // Check again: another task may have inserted the peer between the two locks.
         let is_new = !peers.contains_key(&node);
         let entry = peers.entry(node);
         let peer = entry.or_insert_with(|| Arc::new(Peer::new(node, limits)));

@@ -71,6 +71,7 @@ impl Waiting {
             self.buffer.reserve_exact(self.last_batch_bytes);
         }
         let (begin, mut splices) = (self.buffer.len(), Splices::default());
+        // The length is known only after encoding, so reserve the prefix and fill it in below.
         self.buffer.extend_from_slice(&[0; PREFIX]);
         encode(&mut self.buffer, &mut splices);
         let size = self.buffer.len() - begin;
@@ -101,6 +102,7 @@ impl Waiting {
             }
             dropped += 1;
         }
+        // Compact only after `limit` bytes were dropped, so that the cost of the move is amortized.
         if self.start > limit {
             let start = std::mem::take(&mut self.start);
             self.buffer.drain(..start);
@@ -114,6 +116,8 @@ impl Waiting {
         let mut buffer = Bytes::from(std::mem::take(&mut self.buffer));
         buffer.advance(self.start);
         self.last_batch_bytes = buffer.len().min(RESERVED);
+        // Interleave slices of the buffer with the shared payloads, in stream order, without
+        // copying.
         for (at, payload) in self.payloads.drain(..) {
             let before = buffer.split_to(at - std::mem::replace(&mut self.start, at));
             chunks.extend([before, payload]);
@@ -293,6 +297,7 @@ impl SendQueue {
     /// gone.
     pub(crate) async fn drain(&self, epoch: u64) {
         loop {
+            // Subscribe before checking the epoch, or a replacement in between would be missed.
             let notified = self.blocked.notified();
             if self.lock().epoch != epoch {
                 return;

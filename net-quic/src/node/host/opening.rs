@@ -58,6 +58,7 @@ impl Metadata {
     ) -> Result<Self, StartError> {
         let root = BootstrapFile::read(directory)?;
         let mut groups = directory.found()?;
+        // A crash may have interrupted a removal after its tombstone was written.
         directory.finish_removals(&groups);
         // A dedicated host reads these too: its directory may have belonged to a shared one.
         let mut peer_disks = PeerDisks::read(&directory.groups())?;
@@ -176,6 +177,8 @@ async fn open(
         .lineage
         .as_ref()
         .map(|store| Arc::clone(&store.witness));
+    // The endpoint accepts no connection until `connect`, so the recorded disks are installed
+    // before the first handshake is checked against them.
     let endpoint = Endpoint::bind_idle(config, tenancy, witness.unwrap_or_default())?;
     if let Some(store) = opened.lineage {
         store.follow(&endpoint);
@@ -230,6 +233,7 @@ fn start_shared_tasks(inner: &Arc<Inner>, peers: Option<BootstrapFile>) {
         log: log.map(|directory| Log::new(directory, &inner.durability)),
     };
     endpoint.spawn(reclaimer.run());
+    // The host owns the endpoint, so a strong reference here would form a cycle.
     let host = Arc::downgrade(inner);
     let text = move || host.upgrade().map_or_else(String::new, |host| host.text());
     endpoint.serve_groups(Box::new(text));

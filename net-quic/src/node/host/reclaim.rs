@@ -86,6 +86,7 @@ impl Reclaimer {
             let Some(held) = self.ask_replicas() else {
                 return;
             };
+            // A group that no longer pins the log starts its delay afresh the next time.
             held_since.retain(|group, _| held.contains_key(group));
             let mut due = Vec::new();
             for (group, bytes) in held {
@@ -253,6 +254,8 @@ impl Reclaimer {
         let Some(newest) = disk.write_anew(group, &records, last) else {
             return Ok(());
         };
+        // The copies follow the group's last record. Renumber the cached records to match, so that
+        // a replica that starts from them sees the LSNs that are on disk.
         let mut lsn = last;
         for record in &mut records {
             lsn = lsn.next();

@@ -31,6 +31,8 @@ impl Host {
             return Err(StartError::Permanent { group });
         }
         let inner = &self.inner;
+        // Claim the group in the same step that finds it stopped. Repeat after each wait, because a
+        // start or a copy of its records may have claimed it meanwhile.
         loop {
             let running = inner.groups.change(group, |entry| match entry.state {
                 GroupState::Changing => Err(StartError::Running { group }),
@@ -71,6 +73,7 @@ fn delete_replica(
 ) -> Result<(), StartError> {
     let (last, transfers) = changing.change(|entry| (entry.last, entry.transfers.clone()));
     if let Some(directory) = &directory {
+        // A snapshot write that is still in flight would recreate files after the deletion.
         if let Some(transfers) = transfers {
             transfers.wait_until_written();
         }
